@@ -102,6 +102,9 @@ pub(crate) const CHANNEL_POINT: &str = "recovery.channel";
 /// The warden is about to interrupt a deputy for its host. A failure skips the interruption.
 pub(crate) const INTERRUPT_POINT: &str = "warden.interrupt";
 
+/// The warden checks a remote process. A failure closes its control connection.
+pub(crate) const CONTROL_POINT: &str = "warden.control";
+
 /// The link of a shortcut breaks, with bytes on it.
 pub const LINK_POINT: &str = "shortcut.link";
 
@@ -189,7 +192,8 @@ pub fn point(name: &'static str) -> io::Result<()> {
                 GAP_POINT,
                 JOURNAL_POINT,
                 CHANNEL_POINT,
-                INTERRUPT_POINT
+                INTERRUPT_POINT,
+                CONTROL_POINT
             ]
         ]
         .iter()

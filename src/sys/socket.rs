@@ -360,6 +360,11 @@ pub fn wait_readable(socket: &impl AsRawFd, timeout: Duration) -> io::Result<boo
     wait(socket.as_raw_fd(), libc::POLLIN, timeout)
 }
 
+/// Whether the peer has closed the connection, or it has failed.
+pub(crate) fn has_ended(socket: &impl AsRawFd) -> io::Result<bool> {
+    wait(socket.as_raw_fd(), libc::POLLRDHUP, Duration::ZERO)
+}
+
 fn wait(fd: RawFd, events: i16, timeout: Duration) -> io::Result<bool> {
     let deadline = Instant::now() + timeout;
     let mut entry = libc::pollfd {

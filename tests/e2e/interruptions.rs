@@ -17,6 +17,7 @@ start() {
 is_in() { grep -q "^$1 $2" /proc/$p/syscall; }
 host_is_stopped() { stopped=$(pgrep -r T -f '^mos-host' -P $(pgrep -d, -P $PPID)); }
 warden_is_stopped() { stopped=$(pgrep -r T -f "^mos-warden .*pid:$p,"); }
+mover_is_stopped() { stopped=$(pgrep -r T -f "^mos-mover .*pid:$p,"); }
 ends_well() { until_ok test ! -e /proc/$p; wait $p || fail "$case: $(cat errors)"; }
 has_written() { cat <&8 >>written; seq -f %7g 0 24999 | cmp - written || fail "$(wc -c written; cat errors)"; ends_well; }
 "#;
@@ -28,7 +29,10 @@ fn with_fault(fault: &str, text: &str) {
         ("MOS_FAULT", fault),
         // During pre-copy, the guest stays in its syscall.
         ("MOS_LIVE_FROM", "0"),
-        ("MOS_LOG", "mos::guest::task::interrupt=debug"),
+        (
+            "MOS_LOG",
+            "mos::guest::task::interrupt=debug,mos::migrate::fault=info",
+        ),
         ("MOS_LOG_FILE", log.to_str().unwrap()),
     ];
     let script = format!("program={program:?}{PRELUDE}{text}");
@@ -76,6 +80,47 @@ fn a_failed_return_does_not_shorten_a_write() {
         has_written
         "#;
     with_fault("mos-mover/target.verdict", text);
+    with_fault("mos-mover/target.prepared", text);
+}
+
+#[test]
+fn a_broken_control_connection_does_not_shorten_a_write() {
+    let text = r#"
+        breaks() { grep -c warden.control $MOS_LOG_FILE || :; }
+        has_broken() { [ $(breaks) -ge $1 ]; }
+        start write_all -L -2
+        for attempt in 1 2; do
+            until_ok is_in $WRITE 0x1; dd bs=4096 count=1 status=none <&8 >>written
+            until_ok has_broken $(($(breaks) + 1))
+        done
+        has_written
+        "#;
+    with_fault("warden.control", text);
+}
+
+#[test]
+fn a_signal_during_a_refused_capture_ends_a_wait() {
+    let text = r#"
+        for target in 2 freeze checkpoint; do
+            start read_with_cpu_timer -L -h; until_ok is_in $READ 0x0
+            mosmigrate --wait $p $target 2>refusal & request=$!
+            until_ok mover_is_stopped; kill -USR1 $p; kill -CONT $stopped
+            ! wait $request || fail "$target was not refused"
+            ends_well
+        done
+        "#;
+    with_fault("mos-mover/source.inner:stop", text);
+}
+
+#[test]
+fn a_signal_during_the_loss_of_a_node_ends_a_wait() {
+    let text = r#"
+        start read --workers -L -h; until_ok is_in $READ 0x0
+        move $p 2; until_ok is_in $READ 0x0
+        pkill -STOP -f '^mos-host' -P $(pgrep -d, -P $PPID); until_ok host_is_stopped
+        kill -USR1 $p; pkill -9 -r T -f '^mos-host' -P $(pgrep -d, -P $PPID); ends_well
+        "#;
+    with_fault("", text);
 }
 
 #[test]

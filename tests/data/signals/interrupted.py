@@ -35,6 +35,12 @@ def read():
     until_signal(lambda: os.read(0, 1))
 
 
+def read_with_cpu_timer():
+    # A mover finds this obstacle only after it has paused the process.
+    signal.setitimer(signal.ITIMER_VIRTUAL, 1000)
+    read()
+
+
 def write():
     signal.signal(signal.SIGUSR1, lambda *_: None)
     os.mkdir("ready")

@@ -4,9 +4,11 @@ use std::time::Instant;
 
 use crate::home::mover::recovery;
 use crate::home::warden::Warden;
+use crate::home::warden::lifecycle::location::is_abandoned;
 use crate::home::warden::outage::{Finding, tell_user};
 use crate::home::warden::polling::Check;
-use crate::home::warden::tree::Process;
+use crate::home::warden::tree::{Process, is_stopped};
+use crate::migrate::fault;
 use crate::sys::ids::Pid;
 use crate::sys::{limits, tracked};
 use crate::wire::events::{Change, Event};
@@ -28,6 +30,11 @@ impl Warden {
         }
         if check == Check::Full {
             self.home_copies.measure(&self.tree, pid);
+            if let Some(host) = self.tree.get(pid).and_then(Process::host)
+                && fault::point(fault::CONTROL_POINT).is_err()
+            {
+                self.on_host_closed(host);
+            }
         }
         if matches!(check, Check::Idle | Check::Full) {
             let finding = self
@@ -51,13 +58,12 @@ impl Warden {
     fn check_state(&mut self, pid: Pid, now: Instant) {
         self.mosd.set_active();
         self.detect_rollback(pid);
-        if self
-            .tree
-            .is(pid, |it| it.host().is_none() && !it.is_guest_stopped())
-            && !self.recoveries.is_pending(pid)
-            && recovery::has_point(pid.0)
-        {
-            // The deputy may have blocked just after it was last woken.
+        let may_be_lost = |it: &Process| {
+            it.host().is_none()
+                && (recovery::has_point(pid.0) || is_abandoned(pid).unwrap_or(false))
+        };
+        if self.tree.is(pid, may_be_lost) && !self.recoveries.is_pending(pid) && !is_stopped(pid) {
+            // The deputy may have blocked, or its channel may have ended, after the control connection closed.
             self.wake_deputy(pid);
         }
         self.sync_stop(pid);

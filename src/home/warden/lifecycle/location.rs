@@ -1,6 +1,8 @@
 //! Tracks where processes run. Reports of hosts and movers can arrive in any order, or never.
 
+use std::io;
 use std::net::{IpAddr, Ipv4Addr};
+use std::os::fd::OwnedFd;
 
 use crate::config::links;
 use crate::home::mover::inject::stubs;
@@ -15,18 +17,34 @@ use crate::sys::cgroup::Cgroups;
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::Notification;
 use crate::sys::stub::Snapshot;
-use crate::sys::{procfs, stub, tracked, unix};
+use crate::sys::{lent, procfs, socket, stub, tracked, unix};
+use crate::wire::channel::STUB_SIZE;
 use crate::wire::control::Target;
 use crate::wire::ctl::ToHost;
 use crate::wire::ctl_ext::ToHostExt;
 
 /// The node to which the deputy that makes `call` is connected.
 pub(super) fn channel_node(pid: Pid, call: &Notification) -> Option<Ipv4Addr> {
-    let stub = Snapshot::read(pid.0, stub::first_of(call.ip)?).ok()?;
-    let channel = tracked::copy_of_descriptor(pid.0, stub.channel()).ok()?;
+    let channel = channel(pid, stub::first_of(call.ip)?).ok()?;
     match links::peer_node(&channel.into()).ok()? {
         IpAddr::V4(node) => Some(node),
         IpAddr::V6(_) => None,
+    }
+}
+
+/// A duplicate of the channel of the stub at `base`.
+fn channel(pid: Pid, base: u64) -> io::Result<OwnedFd> {
+    tracked::copy_of_descriptor(pid.0, Snapshot::read(pid.0, base)?.channel())
+}
+
+/// Whether a deputy's first thread is blocked although its channel has ended.
+pub(super) fn is_abandoned(pid: Pid) -> io::Result<bool> {
+    let tid = procfs::living(pid.0);
+    // In the other order, it could have returned to its previous owner between the two tests.
+    let ip = lent::traces(tid, || procfs::blocked_at(tid), drop)?;
+    match ip.filter(|ip| stub::is_inside(*ip)) {
+        Some(ip) => socket::has_ended(&channel(pid, ip & !(STUB_SIZE - 1))?),
+        None => Ok(false),
     }
 }
 
@@ -168,7 +186,6 @@ impl Warden {
         self.summarize(|it| it.on_host_closed(host));
         self.tree.update(pid, |it| it.withdraw_from(host));
         if self.tree.is(pid, |it| it.host() == Some(host)) {
-            // A host that has only lost this connection repeats the interrupted syscall.
             self.wake_deputy(pid);
             self.tree.update(pid, Process::on_host_lost);
             self.check_soon(pid);
@@ -180,6 +197,7 @@ impl Warden {
         {
             // A host that fails reports that the process has left.
             self.wake_deputy(pid);
+            self.check_soon(pid);
         }
         self.retry(pid);
     }
@@ -192,8 +210,12 @@ impl Warden {
     }
 
     /// Interrupts a deputy, which cannot notice in a blocking syscall that its host or mover is gone.
+    /// One that still has an owner is left alone, because an interruption would shorten a transfer.
     pub(super) fn wake_deputy(&mut self, pid: Pid) {
-        if !self.movers.holds(pid) && stubs::serving(pid.0).is_ok_and(|base| base.is_some()) {
+        if !self.movers.holds(pid)
+            && is_abandoned(pid).unwrap_or(true)
+            && stubs::serving(pid.0).is_ok_and(|base| base.is_some())
+        {
             let (id, any_thread) = (self.next_id(), Pid(procfs::living(pid.0)));
             self.movers.interrupt(id, None, pid, any_thread);
         }

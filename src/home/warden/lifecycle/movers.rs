@@ -197,7 +197,6 @@ impl Warden {
                 threads,
                 nmigs,
             } => {
-                self.movers.on_restored(id);
                 self.leases.release(pid);
                 self.record_cpu_time(pid, cpu_ns, Reporter::Mover);
                 self.cpu_times.record_threads(pid, threads);
@@ -310,11 +309,8 @@ impl Warden {
             }
         }
         self.resume_syscalls(pid);
-        // The guest continues, and an interruption could shorten one of its transfers.
-        let serves_host =
-            remote && !self.tree.is(pid, Process::lacks_host) && !mover.has_restored();
         // After a reported failure, a process at home is no deputy, whatever its memory contains.
-        if !is_cancelled && !serves_host && mover.succeeded().is_none_or(|done| !done && remote) {
+        if !is_cancelled && mover.succeeded().is_none_or(|done| !done && remote) {
             self.wake_deputy(pid);
         }
         self.retry(pid);

@@ -9,6 +9,7 @@ use std::os::unix::net::UnixStream;
 
 use crate::home::warden::link::HostId;
 use crate::home::warden::migration::Movers;
+use crate::image::capture;
 use crate::sys::ids::Pid;
 use crate::sys::ptrace::Running;
 use crate::sys::stub;
@@ -81,6 +82,9 @@ fn try_interrupt(pid: Pid) -> io::Result<()> {
     if let Some((rax, orig_rax)) = stub::after_interrupt(regs.rip, regs.rax, regs.orig_rax, base) {
         (regs.rax, regs.orig_rax) = (rax, orig_rax);
         task.set_regs(&regs)?;
+    } else if !stub::is_inside(regs.rip) {
+        // It has rolled back meanwhile, and the program must not notice the stop.
+        capture::mend_interruption(pid.0)?;
     }
     task.detach(0)
 }

@@ -57,8 +57,6 @@ pub struct Mover {
     others: Vec<Pid>,
     task: Task,
     succeeded: Option<bool>,
-    /// It has restored the process, and may have had the deputy restart a blocking syscall.
-    has_restored: bool,
     /// The mover scans for dirty pages while the warden stores syscall results.
     _scan: Looking,
 }
@@ -79,10 +77,6 @@ impl Mover {
     /// `None` until it has released the process and reported.
     pub fn succeeded(&self) -> Option<bool> {
         self.succeeded
-    }
-
-    pub(crate) fn has_restored(&self) -> bool {
-        self.has_restored
     }
 
     pub fn is_local(&self) -> bool {
@@ -180,7 +174,6 @@ impl Movers {
             others: Vec::new(),
             task,
             succeeded: None,
-            has_restored: false,
             _scan,
         };
         Ok(self.running.entry(id).or_insert(mover))
@@ -239,12 +232,6 @@ impl Movers {
         let mover = self.running.get_mut(&id)?;
         mover.succeeded = Some(outcome.is_done());
         Some(mover.task)
-    }
-
-    pub(crate) fn on_restored(&mut self, id: MoverId) {
-        if let Some(mover) = self.running.get_mut(&id) {
-            mover.has_restored = true;
-        }
     }
 
     /// Kills one mover that is taking `pid` away, if there is any.
