@@ -163,7 +163,7 @@ impl Guest {
         usage: Use,
     ) -> io::Result<Action> {
         let current = &mut self.task.current(index);
-        offer!(self.ipc.mailboxes().await_delivery(call));
+        offer!(self.ipc.mailboxes().await_delivery(current, call));
         if usage == Use::Buffer && current.fds().get(call.fd()).stream().is_some() {
             self.ipc.streams().end_all(current)?;
         }
@@ -184,7 +184,7 @@ impl Guest {
             None => return Ok(Action::error(abi::EBADF)),
             Some(queue) => queue,
         };
-        offer!(self.ipc.mailboxes().await_delivery(call));
+        offer!(self.ipc.mailboxes().await_delivery(current, call));
         if queue
             .fds()
             .any(|fd| current.fds().get(Fd(fd)).stream().is_some())

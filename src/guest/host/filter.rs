@@ -141,7 +141,7 @@ pub(crate) fn program_for(
     RULES.get_or_init(|| rules.clone());
     INTERCEPTS_CLOCKS.get_or_init(|| emulates_clocks);
     if emulates_clocks {
-        intercept_clocks(&mut rules);
+        add_clock_rules(&mut rules);
     }
     // 32-bit syscalls are intercepted too, and force the process home.
     let [mut native, mut foreign] = [Verdict::Notify; 2];
@@ -165,7 +165,7 @@ pub(crate) fn intercepts_clocks() -> bool {
 }
 
 /// Removes from the local syscalls those that read a monotonic clock or may have a deadline on one.
-fn intercept_clocks(rules: &mut Vec<Rule>) {
+fn add_clock_rules(rules: &mut Vec<Rule>) {
     let selector = |rule: &Rule| rule.tests.first().map_or(-1, |test| test.equals as i32);
     rules.retain_mut(|rule| match rule.nr {
         abi::SYS_CLOCK_GETTIME => !MONOTONIC_CLOCKS.contains(&selector(rule)),

@@ -9,12 +9,10 @@ use std::time::Duration;
 use crate::guest::host::{Syscall, ignore_esrch};
 use crate::guest::task::{Action, Current, Thread, timespec};
 use crate::migrate::tracee;
+use crate::sys::abi::RED_ZONE;
 use crate::sys::ptrace::SeccompStop;
 use crate::sys::regs::Regs;
 use crate::syscall::GuestMemory;
-
-/// The bytes below the stack pointer that the ABI reserves for the program.
-const RED_ZONE: u64 = 128;
 
 impl Current<'_> {
     /// For a syscall in a seccomp stop whose fourth argument is the timeout.

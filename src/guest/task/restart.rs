@@ -65,8 +65,8 @@ pub struct Restart {
     repeated: Option<Repeated>,
     /// Its arguments. The host does not see a local syscall, which thus leaves `repeated` set.
     args: [u64; 6],
-    /// The ID under which the host has received it again, and its code.
-    received: Option<(u64, i64)>,
+    /// The same once the host has received it again, with its new ID. Valid until the next syscall.
+    received: Option<(u64, Repeated)>,
     /// The number and first argument of a syscall that had started to wait.
     waited: Option<(u64, u64)>,
     /// The end of a futex wait with a relative timeout, if that was the last syscall.
@@ -102,6 +102,16 @@ impl Restart {
             ..*regs
         })?;
         (regs.args() == self.args).then_some((call.nr, call.code))
+    }
+
+    /// Like [`Thread::code_before`], for a thread in a seccomp stop that the host may not have seen yet.
+    pub(super) fn code_at_entry(&self, regs: &Regs) -> i64 {
+        match self.repeated.or(self.received.map(|(_, call)| call)) {
+            Some(call) if (call.nr, self.args) == (regs.orig_rax, regs.args()) => {
+                without_restart_block(call.code)
+            }
+            _ => unheard_code(regs.orig_rax, &regs.args()),
+        }
     }
 
     fn record(&mut self, regs: &Regs) {
@@ -140,10 +150,11 @@ impl Thread {
     /// Notes whether an intercepted syscall repeats an interrupted one.
     pub(crate) fn match_restart(&mut self, call: &Syscall) {
         let restart = &mut self.restart;
-        if let Some(Repeated { nr, code, .. }) = restart.repeated.take()
-            && (nr, restart.args) == (call.nr, call.args)
+        restart.received.take_if(|(id, _)| *id != call.id());
+        if let Some(repeated) = restart.repeated.take()
+            && (repeated.nr, restart.args) == (call.nr, call.args)
         {
-            restart.received = Some((call.id(), without_restart_block(code)));
+            restart.received = Some((call.id(), repeated));
         }
     }
 
@@ -151,7 +162,7 @@ impl Thread {
     /// had blocked, it counts as blocked.
     pub(crate) fn code_before(&self, call: &Syscall) -> i64 {
         match self.restart.received {
-            Some((id, code)) if id == call.id() => code,
+            Some((id, repeated)) if id == call.id() => without_restart_block(repeated.code),
             _ => unheard_code(call.nr, &call.args),
         }
     }
@@ -398,5 +409,8 @@ mod tests {
         );
         restart.record(&regs);
         assert_eq!(restart.corrected_code(nr, -ERESTARTSYS, &regs), code);
+        assert_eq!(restart.code_at_entry(&regs), code);
+        regs.rdi = 1;
+        assert_eq!(restart.code_at_entry(&regs), -ERESTARTNOINTR);
     }
 }

@@ -14,7 +14,7 @@ use crate::sys::ptrace::Stopped;
 use crate::sys::regs::Regs;
 use crate::sys::status::{EVENT_SECCOMP, Status};
 use crate::sys::{abi, procfs};
-use crate::syscall::interrupted::codes::{unheard_code, waiting_code};
+use crate::syscall::interrupted::codes::waiting_code;
 use crate::syscall::{GuestMemory, Resume};
 
 const NO_ALTSTACK: (u64, i32, u64) = (0, libc::SS_DISABLE, 0);
@@ -93,7 +93,7 @@ impl Thread {
             regs.rax = match self.phase() {
                 _ if regs.orig_rax == abi::SYS_RESTART_SYSCALL => -abi::ERESTART_RESTARTBLOCK,
                 Phase::Blocked(..) => waiting_code(regs.orig_rax),
-                _ => unheard_code(regs.orig_rax, &regs.args()),
+                _ => self.restart.code_at_entry(&regs),
             } as u64;
         }
         let mut captured = capture::state_with(&Stopped::known(self.tid().0), regs, vmas)?;

@@ -3,15 +3,13 @@
 use std::io;
 
 use super::{Running, Stopped};
-use crate::sys::abi::{EINTR, ERESTARTNOHAND, SYS_GETITIMER};
+use crate::sys::abi::{EINTR, ERESTARTNOHAND, RED_ZONE, SYS_GETITIMER};
 use crate::sys::errno::gone;
 use crate::sys::ids::Pid;
 use crate::sys::inject::Injector;
 use crate::sys::mem;
-use crate::sys::regs::is_to_repeat;
+use crate::sys::regs::{SYSCALL_LEN, is_to_repeat};
 
-const RED_ZONE: u64 = 128;
-const SYSCALL_LEN: u64 = 2;
 const TIMER_LEN: usize = size_of::<libc::itimerval>();
 
 /// Thread `tid` must be blocked in a syscall that can be restarted from its beginning.

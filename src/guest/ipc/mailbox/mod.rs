@@ -25,7 +25,6 @@ use crate::sys::abi::{self, EINVAL};
 use crate::sys::ids::Fd;
 use crate::sys::poll::Source;
 use crate::syscall::Change;
-use crate::syscall::interrupted::codes::unheard_code;
 use crate::wire::mail::Plug;
 
 /// Syscalls that no other process can observe, and that need not wait for delivery.
@@ -131,7 +130,7 @@ impl Mailboxes {
                 self.set_nonblocking(current, call.fd(), call.args[2] & abi::O_NONBLOCK != 0);
                 Action::Reply(0)
             }
-            abi::SYS_IOCTL => match self.await_delivery(call) {
+            abi::SYS_IOCTL => match self.await_delivery(current, call) {
                 Some(action) => action,
                 None => return self.ioctl(current, call, file),
             },
@@ -152,7 +151,7 @@ impl Mailboxes {
             return Ok(None);
         }
         if !UNOBSERVABLE.contains(&call.nr)
-            && let Some(action) = self.await_delivery(call)
+            && let Some(action) = self.await_delivery(current, call)
         {
             return Ok(served(action));
         }
@@ -160,10 +159,10 @@ impl Mailboxes {
     }
 
     /// Blocks a syscall that another process could observe until sent messages have arrived.
-    pub fn await_delivery(&mut self, call: &Syscall) -> Option<Action> {
+    pub fn await_delivery(&mut self, current: &Current, call: &Syscall) -> Option<Action> {
         (!self.is_delivered()).then(|| {
             self.rendezvous.begin();
-            let restart = unheard_code(call.nr, &call.args);
+            let restart = current.thread().code_before(call);
             Action::Block(Wait::Mailbox { restart })
         })
     }
