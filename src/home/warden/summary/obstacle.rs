@@ -51,8 +51,9 @@ pub struct Facts<'a> {
     pub home_time: f64,
     pub remote_time: f64,
     pub round_trips: u64,
-    /// Sent and received by the home node.
-    pub bytes: u64,
+    /// The bytes that the home node has sent and received.
+    pub sent: u64,
+    pub received: u64,
     pub recovery: Option<ProtectionReport>,
     /// The Python hook has announced a pool.
     pub has_pool: bool,
@@ -141,7 +142,9 @@ fn causes(facts: &Facts) -> BTreeMap<Cause, f64> {
         let amount: f64 = from.iter().flat_map(|it| all.remove(it)).sum();
         *all.entry(to).or_default() += amount;
     };
-    if let Some(recovery) = facts.recovery.filter(|it| it.bytes > facts.bytes / 2) {
+    // The two directions of a link do not delay each other.
+    let busiest = facts.sent.max(facts.received);
+    if let Some(recovery) = facts.recovery.filter(|it| it.bytes > busiest / 2) {
         rename(&[Congestion, Copying], Recovery);
         // The round trips of an unprotected process are its own.
         if recovery.protected_share >= FULL {
@@ -256,7 +259,7 @@ fn short_tasks(what_for: &str, facts: &Facts) -> Obstacle {
 }
 
 fn transfers(what: &str, facts: &Facts) -> Obstacle {
-    let rate = facts.bytes as f64 / 1e6 / facts.elapsed;
+    let rate = (facts.sent + facts.received) as f64 / 1e6 / facts.elapsed;
     let remedy = "give tasks smaller arguments and results, or more work for their data";
     found(
         Kind::Transfers,

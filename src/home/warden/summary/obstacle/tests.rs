@@ -75,7 +75,8 @@ fn explain_with(
         home_time,
         remote_time,
         round_trips: 1000,
-        bytes: 100_000_000,
+        sent: 0,
+        received: 100_000_000,
         recovery: None,
         has_pool: false,
         hook_disabled_by: None,
@@ -204,6 +205,8 @@ fn only_a_measured_link_is_blamed() {
 fn recovery_points_are_blamed_for_the_traffic_that_they_dominate() {
     let explain = |period: &Period, bytes, protected_share| {
         explain_with(&[(10, period.clone())], Unused::default(), CPUS, |it| {
+            // A first run also sends the program's libraries.
+            it.sent = 85_000_000;
             it.recovery = Some(ProtectionReport {
                 bytes,
                 protected_share,
