@@ -19,7 +19,7 @@ use mos::wire::keys::{Key, Purpose, derive};
 
 use crate::support::cluster::{Cluster, SECRET, wait_until};
 use crate::support::isolation::isolate;
-use crate::support::process::status_field;
+use crate::support::process::{alone, status_field};
 
 const NODES: usize = 10_000;
 
@@ -33,6 +33,11 @@ const WATCHED: Duration = Duration::from_secs(10);
 
 #[test]
 fn ten_thousand_nodes_take_little() {
+    // Beside other tests, the same work takes up to twice the CPU time.
+    alone(measure_mosd);
+}
+
+fn measure_mosd() {
     isolate!();
     let (_, hard) = limits::own(limits::RLIMIT_NOFILE).unwrap();
     limits::set_own(limits::RLIMIT_NOFILE, (hard, hard)).unwrap();

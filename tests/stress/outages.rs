@@ -3,6 +3,7 @@
 use mos::sys::spawn::fresh;
 
 use crate::support::bed::Bed;
+use crate::support::process::alone;
 use crate::support::require;
 
 const SWITCH: Bed = Bed {
@@ -43,7 +44,7 @@ fn post_copy_continues_after_an_outage() {
 #[test]
 fn random_faults_lose_only_the_jobs_of_a_crashed_node() {
     if require::tools(&["nft"]) {
-        SWITCH.expect("outage/soak", &["all jobs are accounted for"]);
+        alone(|| SWITCH.expect("outage/soak", &["all jobs are accounted for"]));
     }
 }
 
@@ -66,7 +67,9 @@ fn threads_and_pools_survive_random_losses() {
         .args(["-c", "import joblib"])
         .output()
     {
-        Ok(output) if output.status.success() => survives_random_losses("pools", &["flock"]),
+        Ok(output) if output.status.success() => {
+            alone(|| survives_random_losses("pools", &["flock"]))
+        }
         _ => require::skip("python3-joblib"),
     }
 }

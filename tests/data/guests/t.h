@@ -37,10 +37,17 @@ static inline const char *t_base(const char *path) {
     return slash ? slash + 1 : path;
 }
 
+/* The location shows whether a rare failure arose at home (node 0) or remotely. Natively, both numbers are -1. */
+__attribute__((noreturn)) static inline void t_exit_failed(void) {
+    fflush(stdout);
+    fprintf(stderr, "on node %d after %d migrations\n", open("/proc/self/whereami", O_CREAT, 0),
+            open("/proc/self/nmigs", O_CREAT, 0));
+    _exit(1);
+}
+
 __attribute__((noreturn)) static inline void t_fail(const char *file, int line, const char *what) {
     fprintf(stderr, "FAIL %s:%d: %s (errno %d %s)\n", t_base(file), line, what, errno, strerror(errno));
-    fflush(stdout);
-    _exit(1);
+    t_exit_failed();
 }
 
 static inline void t_equal(const char *file, int line, const char *what, long long left, long long right) {
@@ -48,8 +55,7 @@ static inline void t_equal(const char *file, int line, const char *what, long lo
         return;
     fprintf(stderr, "FAIL %s:%d: %s: %lld and %lld (errno %d %s)\n", t_base(file), line, what, left, right, errno,
             strerror(errno));
-    fflush(stdout);
-    _exit(1);
+    t_exit_failed();
 }
 
 static double t_limit = 1, t_start;
