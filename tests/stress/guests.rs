@@ -87,3 +87,27 @@ fn protected_guests_follow_the_route() {
 fn protected_guests_survive_a_kill_or_report_it() {
     run_protected(true);
 }
+
+#[test]
+fn a_rollback_does_not_interrupt_a_receive_with_a_timeout() {
+    // The host dies before the first recovery point, so the stub rolls back while the warden reacts.
+    let script = r#"
+        cd $MOSIX_ROOT; export FREEZE_DIR=$PWD XDG_CACHE_HOME=$PWD/cache
+        kill_host() { pkill -9 -r T -f '^mos-host' -P $(pgrep -d, -P $PPID); }
+        for round in $(seq 10); do
+            rm -rf ready stop
+            mosrun --workers -h perl -MSocket -e '
+                socketpair A, B, AF_UNIX, SOCK_DGRAM, 0;
+                setsockopt A, SOL_SOCKET, SO_RCVTIMEO, pack "qq", 0, 200000;
+                mkdir "ready";
+                until (-e "stop") { recv A, $_, 1, 0; $!{EAGAIN} or die "recv: $!" }' & p=$!
+            until_ok test -e ready; move $p 2; until_ok kill_host
+            touch stop; wait $p || fail "round $round"
+        done"#;
+    // The race needs busy CPUs.
+    std::thread::scope(|scope| {
+        for _ in 0..6 {
+            scope.spawn(|| scripts::faulty("recovery.journal:stop", script));
+        }
+    });
+}
