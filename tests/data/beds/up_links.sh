@@ -45,6 +45,9 @@ ip addr del 10.88.0.1/24 dev lan
 ip addr add 10.88.0.9/24 dev lan
 flows
 exits 0 mosmigrate --wait "$job" home
+# Streams resume at once, but a node counts as up only after the next gossip.
+all_respond() { me mosctl localstatus | grep -q "4 of 4 nodes respond"; }
+waitfor all_respond
 migrate_job 3
 echo "links resume"
 
