@@ -64,7 +64,10 @@ if __name__ == "__main__":
         "start": lambda: spread(method="spawn", steps=STEPS // 4),
         "memory": lambda: spread(keep, tasks=96),
         "writes": lambda: spread(write, steps=STEPS // 4),
+        # Start-up takes seconds on the slow link, and must remain a small part.
         "data": lambda: spread(
-            extra=[b"" if IS_FIXED else os.urandom(1_000_000)], tasks=96
+            extra=[b"" if IS_FIXED else os.urandom(1_000_000)],
+            tasks=384,
+            steps=4 * STEPS,
         ),
     }[CASE]()
