@@ -113,19 +113,13 @@ pub(super) fn try_save(
     }
     for (pid, held) in &mut still {
         match saving.then.exit_status() {
-            Some(status) => save::exit(&mut held.threads[0], status),
+            Some(status) => save::exit(&mut held[0], status),
             // Without --tree, one SIGCONT continues the job.
             None if *pid != job.pid && !saving.settings.checkpoint_tree => {}
-            None => held.threads.stop()?,
+            None => held.stop()?,
         }
     }
     Ok(())
-}
-
-/// A process that is paused for the checkpoint.
-struct Held {
-    threads: Paused,
-    areas: Vec<Area>,
 }
 
 /// They may go on at once from where they are saved, with the same addresses.
@@ -245,7 +239,7 @@ impl<'a> Taking<'a> {
     }
 
     /// Has all of them stand still at an instant at which the kernel shows all that they have sent each other, if one comes soon.
-    fn stop(&mut self, warden: &mut UnixStream) -> Result<BTreeMap<i32, Held>, Refusal> {
+    fn stop(&mut self, warden: &mut UnixStream) -> Result<BTreeMap<i32, Paused>, Refusal> {
         let (mut first_pass, mut still, mut time) = (None, BTreeMap::new(), A_MOMENT);
         loop {
             self.stop_the_rest(&mut still, warden)?;
@@ -273,7 +267,7 @@ impl<'a> Taking<'a> {
     /// Parents first, so that there are no more soon. Who cannot be stopped now is let run on for a moment.
     fn stop_the_rest(
         &mut self,
-        still: &mut BTreeMap<i32, Held>,
+        still: &mut BTreeMap<i32, Paused>,
         warden: &mut UnixStream,
     ) -> Result<(), Refusal> {
         // The first pass over a large tree can take longer than the retries may.
@@ -301,14 +295,14 @@ impl<'a> Taking<'a> {
         }
     }
 
-    fn stop_one(&mut self, pid: i32, warden: &mut UnixStream) -> Result<Held, Refusal> {
+    fn stop_one(&mut self, pid: i32, warden: &mut UnixStream) -> Result<Paused, Refusal> {
         stubs::must_be_here(pid)?;
         let begun = self.parts.get_mut(&pid);
         let begun = begun.map_or_else(Begun::of_sleeps, |part| {
             std::mem::replace(&mut part.begun, Begun::of_sleeps())
         });
         let filters = self.job.filters;
-        let seize::Held { threads, areas } = seize::seize_as(
+        let held = seize::seize_as(
             pid,
             Vec::new(),
             filters,
@@ -317,25 +311,24 @@ impl<'a> Taking<'a> {
             begun,
             GoesOn::Together,
         )?;
-        let threads = Paused::new(pid, threads);
-        Ok(Held { threads, areas })
+        Ok(Paused::new(pid, held))
     }
 
     /// Refuses or records the state that a restart would not restore.
-    fn examine(&self, still: &mut BTreeMap<i32, Held>, found: &mut Omissions) -> io::Result<()> {
+    fn examine(&self, still: &mut BTreeMap<i32, Paused>, found: &mut Omissions) -> io::Result<()> {
         let mut family = self.family();
         family.retain(|pid| !asks(*pid));
         omissions::check(&family, &self.saving.inherited)?;
         found.add_tree(&family, &self.saving.inherited);
         still
             .iter_mut()
-            .try_for_each(|(pid, held)| found.add_stopped(*pid, &mut held.threads[0].deputy))
+            .try_for_each(|(pid, held)| found.add_stopped(*pid, &mut held[0].deputy))
     }
 
     /// Reads all that is lacking of those that stand still, and prints the warnings unless they are refused.
     fn read(
         &mut self,
-        still: &mut BTreeMap<i32, Held>,
+        still: &mut BTreeMap<i32, Paused>,
         omissions: &mut Omissions,
         warning: Option<String>,
     ) -> Result<(Tree, Vec<(Program, Intake)>), Refusal> {
@@ -363,7 +356,7 @@ impl<'a> Taking<'a> {
                 .parts
                 .remove(&member.pid)
                 .unwrap_or_else(|| Part::none(member.pid));
-            let deputy = &mut held.threads[0].deputy;
+            let deputy = &mut held[0].deputy;
             let opened = Unprotected::open(member.pid, &program.areas, deputy)?;
             let kin = common.kin(&program.areas, member.parent, &programs);
             let mut out = self.record.memory(&mut part.intake).beside(kin);
@@ -396,7 +389,7 @@ impl<'a> Taking<'a> {
     /// Describes all processes, and the programs of those that are alive.
     fn read_members(
         &self,
-        still: &mut BTreeMap<i32, Held>,
+        still: &mut BTreeMap<i32, Paused>,
         catalogue: &mut Catalogue,
         written: &BTreeSet<(u64, u64)>,
     ) -> Result<(Vec<Member>, Vec<Program>), Refusal> {
@@ -408,7 +401,7 @@ impl<'a> Taking<'a> {
             };
             let program = self.image(*pid, held, written)?;
             let channels = program.threads.iter().map(|thread| thread.channel_fd);
-            let deputy = &mut held.threads[0].deputy;
+            let deputy = &mut held[0].deputy;
             let (threads, alarms) = save::besides(*pid, &program.threads, deputy)?;
             let member = self.member(*pid, &family)?;
             members.push(Member {
@@ -451,7 +444,7 @@ impl<'a> Taking<'a> {
     fn image(
         &self,
         pid: i32,
-        held: &mut Held,
+        held: &mut Paused,
         written: &BTreeSet<(u64, u64)>,
     ) -> Result<Program, Refusal> {
         let job = self.job_of(pid);
@@ -464,7 +457,7 @@ impl<'a> Taking<'a> {
             }
         }
         let process = Process::for_checkpoint(&job, &self.here);
-        Ok(process.image(&mut held.threads, areas, None)?.program)
+        Ok(process.image(held, areas, None)?.program)
     }
 }
 
@@ -477,7 +470,7 @@ fn inherited(settings: &Settings) -> Settings {
 }
 
 /// The device and inode of each file that has a writable shared mapping.
-fn written_files(still: &BTreeMap<i32, Held>) -> BTreeSet<(u64, u64)> {
+fn written_files(still: &BTreeMap<i32, Paused>) -> BTreeSet<(u64, u64)> {
     still
         .values()
         .flat_map(|held| &held.areas)

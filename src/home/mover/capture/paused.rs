@@ -3,8 +3,9 @@
 use std::io;
 use std::ops::{Deref, DerefMut};
 
-use crate::home::mover::capture::seize::{self, HeldThread};
+use crate::home::mover::capture::seize::{self, Held, HeldThread};
 use crate::home::mover::interrupted::lasting;
+use crate::image::Area;
 use crate::image::format::calls::Calls;
 use crate::sys::stub::Snapshot;
 use crate::sys::{abi, mem, unix};
@@ -15,21 +16,24 @@ use crate::wire::channel::FRAME;
 pub(in crate::home) struct Paused {
     pid: i32,
     threads: Vec<HeldThread>,
-    is_ours: bool,
+    /// Its mappings at the time of the pause.
+    pub areas: Vec<Area>,
+    must_end_waits: bool,
 }
 
 impl Paused {
-    pub fn new(pid: i32, threads: Vec<HeldThread>) -> Paused {
+    pub fn new(pid: i32, Held { threads, areas }: Held) -> Paused {
         Paused {
             pid,
             threads,
-            is_ours: true,
+            areas,
+            must_end_waits: true,
         }
     }
 
     /// Call once the process has migrated or is frozen. Whoever resumes it will deliver the signals.
     pub fn disown(&mut self) {
-        self.is_ours = false;
+        self.must_end_waits = false;
     }
 
     /// Sends `SIGSTOP`, after which the stubs no longer answer.
@@ -39,7 +43,7 @@ impl Paused {
     }
 
     fn prepare_to_resume(&mut self) {
-        if std::mem::take(&mut self.is_ours)
+        if std::mem::take(&mut self.must_end_waits)
             && let Err(error) = self.end_signalled_waits()
         {
             log::debug!("cannot update the resume frames of {}: {error}", self.pid);

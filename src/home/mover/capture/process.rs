@@ -10,7 +10,7 @@ use std::time::Instant;
 use crate::home::bound;
 use crate::home::mover::OutJob;
 use crate::home::mover::capture::paused::Paused;
-use crate::home::mover::capture::seize::{self, Held, HeldThread};
+use crate::home::mover::capture::seize::{self, HeldThread};
 use crate::home::mover::capture::state::complete;
 use crate::home::mover::capture::stop::GoesOn;
 use crate::home::mover::capture::tracking;
@@ -177,7 +177,7 @@ impl<'a> Running<'a> {
     ) -> Result<Stopped, Refusal> {
         let (job, since) = (self.process.job, Instant::now());
         let already_stopped = Vec::from_iter(job.start.map(|_| job.pid));
-        let Held { threads, mut areas } = seize::seize_as(
+        let held = seize::seize_as(
             job.pid,
             already_stopped,
             job.filters,
@@ -186,7 +186,8 @@ impl<'a> Running<'a> {
             self.interrupted,
             self.resumes_as,
         )?;
-        let mut threads = Paused::new(job.pid, threads);
+        let mut threads = Paused::new(job.pid, held);
+        let mut areas = std::mem::take(&mut threads.areas);
         check(&mut areas, self.warden)?;
         Ok(Stopped {
             image: self.process.image(&mut threads, areas, self.vma_flags)?,

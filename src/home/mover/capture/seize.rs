@@ -221,7 +221,8 @@ fn enter(
 
 /// Lets a process run on that has stood still for a checkpoint. If that fails, its threads go on as they stood.
 pub fn let_go(pid: i32, threads: Vec<HeldThread>) {
-    drop(Paused::new(pid, threads));
+    let areas = Vec::new();
+    drop(Paused::new(pid, Held { threads, areas }));
 }
 
 /// The frame in the stub at `at` by which a thread goes on where it was, without us; `None`: it has no room there.
