@@ -19,8 +19,8 @@ pub use descriptors::{
     transfers_directly, writes,
 };
 pub(crate) use open_files::{is_epoll_target, sends_signals};
-pub(crate) use sockets::tcp_peers;
 pub use sockets::tcp_socket;
+pub(crate) use sockets::{is_established, tcp_peers};
 pub use timers::{Timer, timers};
 
 /// Kernel's unit of process times towards user space, the same on every x86-64: 100 a second.

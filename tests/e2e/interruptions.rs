@@ -1,7 +1,11 @@
 //! A syscall that mos interrupts for its own purposes has its native result.
 
-use crate::support::scripts::with_all;
-use crate::support::{Scratch, source};
+use std::process::Command;
+
+use crate::support::fixtures::old_kernel::masked_mos;
+use crate::support::isolation::isolated;
+use crate::support::scripts::run_by;
+use crate::support::{MOS, Scratch, source};
 
 /// `start CASE OPTION...` runs `interrupted.py`. Its stdin is fd 7, and `has_written` reads its stdout.
 const PRELUDE: &str = r#"
@@ -14,7 +18,7 @@ start() {
     mosrun "$@" $(python) -S $program $case <in >out 2>errors & p=$!
     exec 8<out; until_ok test -e ready
 }
-is_in() { grep -q "^$1 $2" /proc/$p/syscall; }
+is_in() { grep -q "^$1 $2" /proc/$p/task/*/syscall; }
 host_is_stopped() { stopped=$(pgrep -r T -f '^mos-host' -P $(pgrep -d, -P $PPID)); }
 warden_is_stopped() { stopped=$(pgrep -r T -f "^mos-warden .*pid:$p,"); }
 mover_is_stopped() { stopped=$(pgrep -r T -f "^mos-mover .*pid:$p,"); }
@@ -23,6 +27,22 @@ has_written() { cat <&8 >>written; seq -f %7g 0 24999 | cmp - written || fail "$
 "#;
 
 fn with_fault(fault: &str, text: &str) {
+    run(isolated(MOS), fault, text);
+}
+
+/// Runs a script twice, with `$writer` set to a case. The second one's fds cannot be duplicated.
+fn with_each_writer(fault: &str, text: &str) {
+    with_fault(fault, &format!("writer=write_all{text}"));
+    let mut mos = masked_mos();
+    mos.env("MASK_THREAD_PIDFD", "1");
+    run(
+        mos,
+        fault,
+        &format!("writer=write_all_without_leader{text}"),
+    );
+}
+
+fn run(mut mos: Command, fault: &str, text: &str) {
     let scratch = Scratch::new("interruptions");
     let (log, program) = (scratch.path().join("log"), source("signals/interrupted.py"));
     let variables = [
@@ -36,7 +56,8 @@ fn with_fault(fault: &str, text: &str) {
         ("MOS_LOG_FILE", log.to_str().unwrap()),
     ];
     let script = format!("program={program:?}{PRELUDE}{text}");
-    with_all(&variables, &["-n", "3", "--no-balance"], &script);
+    mos.envs(variables);
+    run_by(mos, &["-n", "3", "--no-balance"], &script);
 }
 
 fn signal_during_failed_migration(text: &str) {
@@ -71,7 +92,7 @@ fn a_signal_during_a_failed_migration_ends_a_wait() {
 #[test]
 fn a_failed_return_does_not_shorten_a_write() {
     let text = r#"
-        start write_all -L -2
+        start $writer -L -2
         for attempt in $(seq 10); do
             # The request in flight then has written a part.
             until_ok is_in $WRITE 0x1; dd bs=4096 count=1 status=none <&8 >>written
@@ -79,8 +100,8 @@ fn a_failed_return_does_not_shorten_a_write() {
         done
         has_written
         "#;
-    with_fault("mos-mover/target.verdict", text);
-    with_fault("mos-mover/target.prepared", text);
+    with_each_writer("mos-mover/target.verdict", text);
+    with_each_writer("mos-mover/target.prepared", text);
 }
 
 #[test]
@@ -88,14 +109,24 @@ fn a_broken_control_connection_does_not_shorten_a_write() {
     let text = r#"
         breaks() { grep -c warden.control $MOS_LOG_FILE || :; }
         has_broken() { [ $(breaks) -ge $1 ]; }
-        start write_all -L -2
+        start $writer -L -2
         for attempt in 1 2; do
             until_ok is_in $WRITE 0x1; dd bs=4096 count=1 status=none <&8 >>written
             until_ok has_broken $(($(breaks) + 1))
         done
         has_written
         "#;
-    with_fault("warden.control", text);
+    with_each_writer("warden.control", text);
+}
+
+#[test]
+fn a_blocked_writer_ends_with_its_host() {
+    let text = r#"
+        start $writer -L -2; until_ok is_in $WRITE 0x1
+        pkill -9 -f '^mos-host' -P $(pgrep -d, -P $PPID); until_ok test ! -e /proc/$p
+        ! wait $p && grep -q 'Lost communication' errors || fail "$(cat errors)"
+        "#;
+    with_each_writer("", text);
 }
 
 #[test]
@@ -106,7 +137,8 @@ fn a_signal_during_a_refused_capture_ends_a_wait() {
             mosmigrate --wait $p $target 2>refusal & request=$!
             until_ok mover_is_stopped; kill -USR1 $p; kill -CONT $stopped
             ! wait $request || fail "$target was not refused"
-            ends_well
+            grep -q 'CPU-time timer' refusal || fail "$target: $(cat refusal)"
+            touch stop; ends_well
         done
         "#;
     with_fault("mos-mover/source.inner:stop", text);

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::MetadataExt;
 
 use super::{living, text};
 
@@ -27,6 +28,17 @@ pub(crate) fn tcp_peers(pid: i32) -> io::Result<Vec<(u64, SocketAddr)>> {
     Ok(text(pid, "net/tcp")?.lines().filter_map(parse).collect())
 }
 
+/// Whether an fd of a thread is an IPv4 connection that neither end has closed.
+pub(crate) fn is_established(tid: i32, fd: i32) -> io::Result<bool> {
+    const ESTABLISHED: &str = "01";
+    let socket = std::fs::metadata(format!("/proc/{tid}/fd/{fd}"))?;
+    let inode = socket.ino().to_string();
+    Ok(text(tid, "net/tcp")?.lines().any(|line| {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        words.get(9) == Some(&inode.as_str()) && words[3] == ESTABLISHED
+    }))
+}
+
 /// The kernel prints words of 32 bits as this processor has them in memory.
 fn address(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
@@ -45,7 +57,6 @@ mod tests {
     use std::fs::File;
     use std::net::{TcpListener, TcpStream};
     use std::os::fd::OwnedFd;
-    use std::os::unix::fs::MetadataExt;
 
     use super::*;
 

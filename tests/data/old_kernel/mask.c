@@ -1,6 +1,7 @@
 /* mask COMMAND...: runs a command without the features that Linux 5.14 lacks and 5.19 has.
-   With MASK_TRACKING set, it also lacks the dirty tracking of 6.7. */
+   With MASK_TRACKING set, it also lacks the dirty tracking of 6.7, and with MASK_THREAD_PIDFD the pidfds of 6.9. */
 #include <errno.h>
+#include <fcntl.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
 #include <stddef.h>
@@ -25,6 +26,7 @@ int main(int argc, char **argv) {
         REJECT(lacks_tracking ? SYS_ioctl : NONE, 1, BPF_JEQ, PAGEMAP_SCAN, ENOTTY),
         REJECT(lacks_tracking ? SYS_ioctl : NONE, 1, BPF_JEQ, UFFDIO_API, EINVAL),
         REJECT(lacks_tracking ? SYS_madvise : NONE, 2, BPF_JEQ, GUARD_INSTALL, EINVAL),
+        REJECT(getenv("MASK_THREAD_PIDFD") ? SYS_pidfd_open : NONE, 1, BPF_JSET, O_EXCL, EINVAL),
         REJECT(SYS_seccomp, 1, BPF_JSET, WAIT_KILLABLE_RECV, EINVAL),
         REJECT(SYS_madvise, 2, BPF_JEQ, DONTNEED_LOCKED, EINVAL),
         REJECT(SYS_getsockopt, 2, BPF_JEQ, BUF_LOCK, ENOPROTOOPT),

@@ -1,9 +1,11 @@
 """interrupted.py CASE blocks in a syscall, and checks its result after mos has interrupted it."""
 
+import ctypes
 import os
 import signal
 import socket
 import sys
+import threading
 import time
 
 DATA = b"".join(b"%7d\n" % n for n in range(25_000))
@@ -27,6 +29,11 @@ def until_signal(wait):
     sys.exit("the wait has ended without a signal")
 
 
+def until_stop():
+    while not os.path.exists("stop"):
+        time.sleep(0.02)
+
+
 def pause():
     until_signal(signal.pause)
 
@@ -39,6 +46,7 @@ def read_with_cpu_timer():
     # A mover finds this obstacle only after it has paused the process.
     signal.setitimer(signal.ITIMER_VIRTUAL, 1000)
     read()
+    until_stop()
 
 
 def write():
@@ -53,6 +61,18 @@ def write_all():
     os.mkdir("ready")
     count = os.write(1, DATA)
     assert count == len(DATA), count
+
+
+def write_all_without_leader():
+    def write_and_exit():
+        while open("/proc/self/stat").read().split()[2] != "Z":
+            time.sleep(0.02)
+        os.mkdir("ready")
+        os._exit(os.write(1, DATA) != len(DATA))
+
+    threading.Thread(target=write_and_exit).start()
+    sys_exit = 60
+    ctypes.CDLL(None).syscall(sys_exit, 0)
 
 
 def read_then_write():
@@ -90,8 +110,7 @@ def packets():
     sender, receiver = socket.socketpair(type=socket.SOCK_DGRAM)
     send_later(sender, b"first")
     assert receiver.recv(100, socket.MSG_WAITALL) == b"first"
-    while not os.path.exists("stop"):
-        time.sleep(0.02)
+    until_stop()
 
 
 globals()[sys.argv[1]]()

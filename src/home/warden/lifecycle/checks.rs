@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use crate::home::mover::recovery;
 use crate::home::warden::Warden;
-use crate::home::warden::lifecycle::location::is_abandoned;
+use crate::home::warden::lifecycle::location::is_blocked_without_owner;
 use crate::home::warden::outage::{Finding, tell_user};
 use crate::home::warden::polling::Check;
 use crate::home::warden::tree::{Process, is_stopped};
@@ -60,7 +60,7 @@ impl Warden {
         self.detect_rollback(pid);
         let may_be_lost = |it: &Process| {
             it.host().is_none()
-                && (recovery::has_point(pid.0) || is_abandoned(pid).unwrap_or(false))
+                && (recovery::has_point(pid.0) || is_blocked_without_owner(pid).unwrap_or(false))
         };
         if self.tree.is(pid, may_be_lost) && !self.recoveries.is_pending(pid) && !is_stopped(pid) {
             // The deputy may have blocked, or its channel may have ended, after the control connection closed.

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::os::fd::OwnedFd;
 
 use crate::config::links;
 use crate::home::mover::inject::stubs;
@@ -25,26 +24,27 @@ use crate::wire::ctl_ext::ToHostExt;
 
 /// The node to which the deputy that makes `call` is connected.
 pub(super) fn channel_node(pid: Pid, call: &Notification) -> Option<Ipv4Addr> {
-    let channel = channel(pid, stub::first_of(call.ip)?).ok()?;
+    let stub = Snapshot::read(pid.0, stub::first_of(call.ip)?).ok()?;
+    let channel = tracked::copy_of_descriptor(pid.0, stub.channel()).ok()?;
     match links::peer_node(&channel.into()).ok()? {
         IpAddr::V4(node) => Some(node),
         IpAddr::V6(_) => None,
     }
 }
 
-/// A duplicate of the channel of the stub at `base`.
-fn channel(pid: Pid, base: u64) -> io::Result<OwnedFd> {
-    tracked::copy_of_descriptor(pid.0, Snapshot::read(pid.0, base)?.channel())
-}
-
 /// Whether a deputy's first thread is blocked although its channel has ended.
-pub(super) fn is_abandoned(pid: Pid) -> io::Result<bool> {
+pub(super) fn is_blocked_without_owner(pid: Pid) -> io::Result<bool> {
     let tid = procfs::living(pid.0);
-    // In the other order, it could have returned to its previous owner between the two tests.
+    // Test for blocking first: a running thread may switch from an ended channel to its previous one.
     let ip = lent::traces(tid, || procfs::blocked_at(tid), drop)?;
-    match ip.filter(|ip| stub::is_inside(*ip)) {
-        Some(ip) => socket::has_ended(&channel(pid, ip & !(STUB_SIZE - 1))?),
-        None => Ok(false),
+    let Some(ip) = ip.filter(|ip| stub::is_inside(*ip)) else {
+        return Ok(false);
+    };
+    let fd = Snapshot::read(pid.0, ip & !(STUB_SIZE - 1))?.channel();
+    match tracked::copy_of_descriptor(pid.0, fd) {
+        Ok(channel) => socket::has_ended(&channel),
+        // Before Linux 6.9, that fails if the thread group leader has exited.
+        Err(_) => Ok(!procfs::is_established(tid, fd)?),
     }
 }
 
@@ -211,9 +211,10 @@ impl Warden {
 
     /// Interrupts a deputy, which cannot notice in a blocking syscall that its host or mover is gone.
     /// One that still has an owner is left alone, because an interruption would shorten a transfer.
+    /// If that is unknown, it is interrupted, since it might otherwise block forever.
     pub(super) fn wake_deputy(&mut self, pid: Pid) {
         if !self.movers.holds(pid)
-            && is_abandoned(pid).unwrap_or(true)
+            && is_blocked_without_owner(pid).unwrap_or(true)
             && stubs::serving(pid.0).is_ok_and(|base| base.is_some())
         {
             let (id, any_thread) = (self.next_id(), Pid(procfs::living(pid.0)));
