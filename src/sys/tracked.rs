@@ -270,6 +270,12 @@ pub fn copy_of_descriptor(pid: i32, fd: i32) -> io::Result<OwnedFd> {
     lent::traces(pid, || get().map(process::owned), drop)
 }
 
+/// Whether the kernel is too old for [`copy_of_descriptor`] in the present state of this process.
+pub(crate) fn lacks_fd_access(pid: i32) -> bool {
+    let tid = procfs::living(pid);
+    tid != pid && pidfd_of_thread(tid).is_err_and(|it| it.raw_os_error() == Some(libc::EINVAL))
+}
+
 fn pidfd_of_thread(tid: i32) -> io::Result<OwnedFd> {
     const PIDFD_THREAD: i32 = libc::O_EXCL;
     // SAFETY: no pointers.

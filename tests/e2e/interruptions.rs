@@ -30,16 +30,16 @@ fn with_fault(fault: &str, text: &str) {
     run(isolated(MOS), fault, text);
 }
 
-/// Runs a script twice, with `$writer` set to a case. The second one's fds cannot be duplicated.
-fn with_each_writer(fault: &str, text: &str) {
-    with_fault(fault, &format!("writer=write_all{text}"));
+/// The program's main thread exits first, on a kernel that then cannot duplicate its fds.
+fn without_fd_access(fault: &str, text: &str) {
     let mut mos = masked_mos();
-    mos.env("MASK_THREAD_PIDFD", "1");
-    run(
-        mos,
-        fault,
-        &format!("writer=write_all_without_leader{text}"),
-    );
+    mos.envs([("MASK_THREAD_PIDFD", "1"), ("EXIT_MAIN_THREAD", "1")]);
+    run(mos, fault, text);
+}
+
+fn with_and_without_fd_access(fault: &str, text: &str) {
+    with_fault(fault, text);
+    without_fd_access(fault, text);
 }
 
 fn run(mut mos: Command, fault: &str, text: &str) {
@@ -92,7 +92,7 @@ fn a_signal_during_a_failed_migration_ends_a_wait() {
 #[test]
 fn a_failed_return_does_not_shorten_a_write() {
     let text = r#"
-        start $writer -L -2
+        start write_all -L -2
         for attempt in $(seq 10); do
             # The request in flight then has written a part.
             until_ok is_in $WRITE 0x1; dd bs=4096 count=1 status=none <&8 >>written
@@ -100,8 +100,8 @@ fn a_failed_return_does_not_shorten_a_write() {
         done
         has_written
         "#;
-    with_each_writer("mos-mover/target.verdict", text);
-    with_each_writer("mos-mover/target.prepared", text);
+    with_and_without_fd_access("mos-mover/target.verdict", text);
+    with_and_without_fd_access("mos-mover/target.prepared", text);
 }
 
 #[test]
@@ -109,24 +109,24 @@ fn a_broken_control_connection_does_not_shorten_a_write() {
     let text = r#"
         breaks() { grep -c warden.control $MOS_LOG_FILE || :; }
         has_broken() { [ $(breaks) -ge $1 ]; }
-        start $writer -L -2
+        start write_all -L -2
         for attempt in 1 2; do
             until_ok is_in $WRITE 0x1; dd bs=4096 count=1 status=none <&8 >>written
             until_ok has_broken $(($(breaks) + 1))
         done
         has_written
         "#;
-    with_each_writer("warden.control", text);
+    with_and_without_fd_access("warden.control", text);
 }
 
 #[test]
 fn a_blocked_writer_ends_with_its_host() {
     let text = r#"
-        start $writer -L -2; until_ok is_in $WRITE 0x1
+        start write_all -L -2; until_ok is_in $WRITE 0x1
         pkill -9 -f '^mos-host' -P $(pgrep -d, -P $PPID); until_ok test ! -e /proc/$p
         ! wait $p && grep -q 'Lost communication' errors || fail "$(cat errors)"
         "#;
-    with_each_writer("", text);
+    with_and_without_fd_access("", text);
 }
 
 #[test]
@@ -190,4 +190,24 @@ fn a_packet_that_arrives_at_a_migration_is_complete() {
         until_ok at_node $p 3; touch stop; ends_well
         "#;
     with_fault("warden.interrupt:stop", text);
+}
+
+#[test]
+fn a_departure_does_not_shorten_a_receive() {
+    let text = r#"
+        start stream -L -h; until_ok is_in $RECVFROM 0x4
+        move $p 2; echo >&7; ends_well
+        "#;
+    with_and_without_fd_access("", text);
+}
+
+#[test]
+fn a_process_whose_journal_would_be_unusable_rolls_back() {
+    let text = r#"
+        start compute --workers -L -h; move $p 2
+        until_ok grep 'would not survive.*needs Linux 6.9' errors
+        pkill -9 -f '^mos-host' -P $(pgrep -d, -P $PPID); until_ok at_node $p here
+        touch stop; ends_well
+        "#;
+    without_fd_access("", text);
 }

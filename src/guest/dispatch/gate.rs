@@ -59,6 +59,10 @@ impl Guest {
                 false => shm::classify(current, call),
             };
             protection.classify(current, call, usage, &self.mm)?
+        } else if call.nr == abi::SYS_EXIT && current.tid() == current.pid() {
+            // A renewal must ask for a new journal: home may need the main thread for a recovery.
+            protection.close_journal(current)?;
+            Need::Nothing
         } else {
             protection.on_unprotected_syscall(current, call);
             return Ok(None);

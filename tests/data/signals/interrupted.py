@@ -7,6 +7,7 @@ import socket
 import sys
 import threading
 import time
+from pathlib import Path
 
 DATA = b"".join(b"%7d\n" % n for n in range(25_000))
 
@@ -63,18 +64,6 @@ def write_all():
     assert count == len(DATA), count
 
 
-def write_all_without_leader():
-    def write_and_exit():
-        while open("/proc/self/stat").read().split()[2] != "Z":
-            time.sleep(0.02)
-        os.mkdir("ready")
-        os._exit(os.write(1, DATA) != len(DATA))
-
-    threading.Thread(target=write_and_exit).start()
-    sys_exit = 60
-    ctypes.CDLL(None).syscall(sys_exit, 0)
-
-
 def read_then_write():
     # The pipe then fills in the middle of a request.
     first = os.write(1, DATA[:4096])
@@ -113,4 +102,38 @@ def packets():
     until_stop()
 
 
-globals()[sys.argv[1]]()
+def stream():
+    sender, receiver = socket.socketpair()
+    sender.send(b"part")
+    send_later(sender, b"rest")
+    received = receiver.recv(8, socket.MSG_WAITALL)
+    assert received == b"partrest", received
+
+
+def compute():
+    os.mkdir("ready")
+    while not os.path.exists("stop"):
+        sum(range(1_000_000))
+
+
+def without_main_thread(case):
+    def run():
+        while Path("/proc/self/stat").read_text().split()[2] != "Z":
+            time.sleep(0.02)
+        case()
+        os._exit(0)
+
+    def fail(error):
+        sys.excepthook(*error[:3])
+        os._exit(1)
+
+    threading.excepthook = fail
+    threading.Thread(target=run).start()
+    sys_exit = 60
+    ctypes.CDLL(None).syscall(sys_exit, 0)
+
+
+if "EXIT_MAIN_THREAD" in os.environ:
+    without_main_thread(globals()[sys.argv[1]])
+else:
+    globals()[sys.argv[1]]()

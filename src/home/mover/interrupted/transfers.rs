@@ -37,9 +37,17 @@ pub fn is_cut(pid: i32, tid: i32) -> io::Result<bool> {
 
 /// Whether a syscall has `MSG_WAITALL` for a socket that ignores it. Continuing it would join two packets.
 fn receives_packet(pid: i32, nr: u64, args: &[u64; 6]) -> bool {
-    receives_all(nr, args)
-        && !tracked::copy_of_descriptor(pid, args[0] as i32)
-            .is_ok_and(|socket| sockopt::socket_type(socket) == Ok(SocketType::STREAM))
+    receives_all(nr, args) && !is_stream(pid, args[0] as i32)
+}
+
+fn is_stream(pid: i32, fd: i32) -> bool {
+    if let Ok(socket) = tracked::copy_of_descriptor(pid, fd) {
+        return sockopt::socket_type(socket) == Ok(SocketType::STREAM);
+    }
+    // Before Linux 6.9, that fails if the main thread has exited.
+    let (path, mut name) = (format!("/proc/{}/fd/{fd}", procfs::living(pid)), [0; 32]);
+    rustix::fs::getxattr(path, "system.sockprotoname", &mut name[..])
+        .is_ok_and(|len| matches!(&name[..len], b"TCP\0" | b"TCPv6\0" | b"UNIX-STREAM\0"))
 }
 
 /// `thread` of a process that leaves is stopped here, its state as it was then.

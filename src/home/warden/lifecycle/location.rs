@@ -43,7 +43,7 @@ pub(super) fn is_blocked_without_owner(pid: Pid) -> io::Result<bool> {
     let fd = Snapshot::read(pid.0, ip & !(STUB_SIZE - 1))?.channel();
     match tracked::copy_of_descriptor(pid.0, fd) {
         Ok(channel) => socket::has_ended(&channel),
-        // Before Linux 6.9, that fails if the thread group leader has exited.
+        // Before Linux 6.9, that fails if the main thread has exited.
         Err(_) => Ok(!procfs::is_established(tid, fd)?),
     }
 }

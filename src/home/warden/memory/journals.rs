@@ -72,6 +72,10 @@ impl Journals {
         if limits::of(pid.0, limits::RLIMIT_FSIZE)?.0 != u64::MAX {
             return Err(io::Error::other("the file size is limited (ulimit -f)"));
         }
+        if tracked::lacks_fd_access(pid.0) {
+            let why = "that needs Linux 6.9 once the main thread has exited";
+            return Err(io::Error::other(why));
+        }
         let environment = std::fs::read(format!("/proc/{}/environ", procfs::living(pid.0)))?;
         let directory = |prefix: &[u8]| {
             let value =
