@@ -23,6 +23,17 @@ home_cpus = [
 requested_masks: "dict[int, set[int]]" = {}
 
 
+class DefaultSize(int):
+    """A pool size that the program has not chosen."""
+
+    # The threads that a thread pool starts with, and those that it would have with the job's CPUs.
+    threads = native = 0
+
+
+def is_in_worker() -> bool:
+    return "MOS_IN_WORKER" in os.environ
+
+
 def is_cluster_sized(number: int) -> bool:
     """Whether a number of threads or processes exceeds home's CPUs, and is a large part of the job's."""
     return min(number, count) > len(home_cpus) and 4 * number >= count

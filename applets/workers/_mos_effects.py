@@ -10,18 +10,14 @@ from contextlib import suppress
 from weakref import WeakSet, finalize, ref
 
 import _mos_warden as warden
-from _mos_retry import retries_all
+from _mos_warden import tell_host
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-# The fd and the steps of src/guest/recovery/tasks.rs.
-FD = -0x6D6F74
-BEGIN, END, STOP, PAUSE, RESUME, EXEMPT, ASK = range(7)
-# wire::tasks::Report::NEW_WORKER
-NEW_WORKER = 1 << 20
+retries_all = os.environ.get("MOS_RETRY_TASKS") == "all"
 STANDARD_LIBRARY = os.path.dirname(os.__file__) + "/"
 # What a worker does for itself, rather than for a task: a module, a class if any, and a function.
 HOUSEKEEPING = [
@@ -59,28 +55,22 @@ tracking_pid = 0
 declared_files: "list[ref[Any]]" = []
 # The names of the modules that are not installed, and were imported here.
 own_modules = {"__mp_main__"}
-
-
-def tell_host(step: int, channel: int = NEW_WORKER) -> bool:
-    """Returns whether the process is remote, and its task could be repeated."""
-    try:
-        return os.lseek(FD, channel, step) == 1
-    except OSError:
-        return False
+# By id, the program's own objects that are standard streams, and whether this process has written to each.
+own_streams: "dict[int, bool]" = {}
 
 
 def pause() -> None:
     """Until resume(), what this thread does is not an effect."""
-    with suppress(
-        Exception
-    ):  # A warning would take the task's unfinished line with it.
-        sys.stderr.flush()
+    # A warning would take the task's unfinished line with it.
+    if type(sys.stderr) is io.TextIOWrapper:
+        with suppress(OSError, ValueError):
+            sys.stderr.flush()
     paused.add(_thread.get_ident())
-    tell_host(PAUSE)
+    tell_host(warden.PAUSE)
 
 
 def resume() -> None:
-    tell_host(RESUME)
+    tell_host(warden.RESUME)
     paused.discard(_thread.get_ident())
     patch_housekeeping()
 
@@ -181,14 +171,15 @@ def watch_start(is_exempt: bool) -> None:
         watched_pid = os.getpid()
         paused.clear()
         weak_finalizers.clear()
+        own_streams.update(dict.fromkeys(own_streams, False))
         patch_once()
-        tell_host(EXEMPT if is_exempt else BEGIN)
+        tell_host(warden.BEGIN_EXEMPT if is_exempt else warden.BEGIN)
 
 
 def stop_watching() -> None:
     global watched_pid
     watched_pid = 0
-    tell_host(STOP)
+    tell_host(warden.STOP)
 
 
 def track_files() -> None:
@@ -254,6 +245,36 @@ def other_standard_streams() -> "list[Any]":
     return streams
 
 
+def watch_streams() -> None:
+    """Call before a task. The flush() of a class of the program may do anything, or nothing."""
+
+    def watch(stream: "Any") -> None:
+        write, own_streams[id(stream)] = stream.write, True
+
+        def write_and_note(*args: object, **kwargs: object) -> object:
+            own_streams[id(stream)] = True
+            return write(*args, **kwargs)
+
+        vars(stream)["write"], own_streams[id(stream)] = write_and_note, False
+
+    for stream in sys.stdout, sys.stderr:
+        if type(stream) is not io.TextIOWrapper and id(stream) not in own_streams:
+            with suppress(AttributeError, TypeError):
+                watch(stream)
+
+
+def flush_stream(stream: "Any") -> bool:
+    """A forked worker flushes sys.stdout and sys.stderr at its exit, and its parent has before the fork."""
+    if stream is None or own_streams.get(id(stream)) is False:
+        return True
+    if not isinstance(stream, io.IOBase):
+        return False
+    stream.flush()
+    if id(stream) in own_streams:
+        own_streams[id(stream)] = False
+    return True
+
+
 def flush_output(util: "Any", is_forked: bool) -> bool:
     """Call after a task. Returns False if some of its output may still be in this process."""
     try:
@@ -261,24 +282,20 @@ def flush_output(util: "Any", is_forked: bool) -> bool:
         # A new worker would truncate any other file, and a binary one may have a compressor before it.
         if any(it.mode not in ("a", "at", "a+") for it in files):
             return False
-        if has_buffered_records():
+        if has_buffered_records() or not all(
+            map(flush_stream, [sys.stdout, sys.stderr])
+        ):
             return False
-        for file in [sys.stdout, sys.stderr, sys.__stdout__, *files]:
-            if file:
-                file.flush()
         # A forked worker never flushes these, and they may hold its parent's output.
         if not is_forked:
-            for file in other_standard_streams():
-                file.flush()
+            files += filter(None, [sys.__stdout__, *other_standard_streams()])
             libc().fflush(None)
+        for file in files:
+            file.flush()
+        callbacks = [it._callback for it in list(util._finalizer_registry.values())]
     except Exception:  # noqa: BLE001
         return False
-    finalizers = list(util._finalizer_registry.values())
     weak_finalizers.difference_update(
         [it for it in list(weak_finalizers) if not it.alive]
     )
-    return (
-        not has_exit_handler
-        and not weak_finalizers
-        and not any(may_write(it._callback) for it in finalizers)
-    )
+    return not (has_exit_handler or weak_finalizers or any(map(may_write, callbacks)))

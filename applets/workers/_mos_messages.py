@@ -1,73 +1,60 @@
 """Reads, writes and keeps the messages of multiprocessing connections, without unpickling them."""
 
+from __future__ import annotations
+
+import _socket
 import os
-import select
 from contextlib import suppress
 from fcntl import fcntl
 from struct import pack
-
-from _mos_template import private
+from weakref import WeakSet
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
     from typing import Any
 
-# A blocked writer considers giving up this often.
-PATIENCE_MS = 200
 F_SETPIPE_SZ, LARGE_PIPE = 1031, 1 << 20
+# The hook's files, which a forked child closes.
+private: WeakSet[Any] = WeakSet()
 
 
-def read_exactly(fd: int, size: int) -> memoryview:
-    data = rest = memoryview(bytearray(size))
-    while rest:
-        count = os.readv(fd, [rest])
-        if not count:
-            raise EOFError
-        rest = rest[count:]
-    return data
+class Socket(_socket.socket):
+    """Neither green threads nor a default timeout affect it, and dropping it causes no warning."""
+
+    def __init__(self, fd: int) -> None:
+        super().__init__(fileno=fd)
+        self.setblocking(True)
+
+    def __del__(self) -> None:
+        self.close()
 
 
-def receive(connection: "Any") -> memoryview:
-    """Like recv_bytes(), with fewer copies."""
-    fd = connection.fileno()
-    size = int.from_bytes(read_exactly(fd, 4), "big", signed=True)
-    return read_exactly(
-        fd, size if size >= 0 else int.from_bytes(read_exactly(fd, 8), "big")
+def socket_pair(kind: int = _socket.SOCK_STREAM) -> tuple[Socket, Socket]:
+    """The first end is private."""
+    near, far = (
+        Socket(it.detach()) for it in _socket.socketpair(_socket.AF_UNIX, kind)
     )
+    private.add(near)
+    return near, far
 
 
-def prefix_of(size: int) -> bytes:
-    return pack("!i", size) if size < 1 << 31 else pack("!iQ", -1, size)
+def close_private() -> None:
+    for file in list(private):
+        with suppress(OSError):
+            file.close()
 
 
-def write_message(fd: int, data: memoryview, gives_up: "Callable[[], bool]") -> None:
-    """Like send_bytes() on a nonblocking fd. Drops the message if the pipe has no reader."""
-    prefix = prefix_of(len(data))
-    while prefix or data:
-        try:
-            count = os.writev(fd, [prefix, data])
-            prefix, data = prefix[count:], data[max(count - len(prefix), 0) :]
-        except BlockingIOError:
-            poller = select.poll()
-            poller.register(fd, select.POLLOUT)
-            if not poller.poll(PATIENCE_MS) and gives_up():
-                return
-        except BrokenPipeError:
-            return
-
-
-def enlarge_pipe(fd: int) -> None:
+def enlarge_pipe(fd: int, size: int) -> None:
     """A large message then takes fewer context switches."""
-    with suppress(OSError):
-        fcntl(fd, F_SETPIPE_SZ, LARGE_PIPE)
+    if size > LARGE_PIPE:
+        with suppress(OSError):
+            fcntl(fd, F_SETPIPE_SZ, LARGE_PIPE)
 
 
 class Stream:
-    """The messages on a socket. It never blocks, so that a slow transfer delays no other."""
+    """The messages on a pipe or socket. If that does not block, a slow transfer delays no other."""
 
     def __init__(self, fd: int) -> None:
-        os.set_blocking(fd, False)
         self.fd = fd
         self.unsent: list[memoryview] = []
         # The size of the last message that was sent.
@@ -80,8 +67,9 @@ class Stream:
         return len(self.data) + (self.sent_size if self.unsent else 0)
 
     def send(self, data: memoryview) -> None:
-        self.unsent += memoryview(prefix_of(len(data))), data
-        self.sent_size = len(data)
+        size = self.sent_size = len(data)
+        prefix = pack("!i", size) if size < 1 << 31 else pack("!iQ", -1, size)
+        self.unsent += memoryview(prefix), data
         self.flush()
 
     def flush(self) -> None:
@@ -95,7 +83,7 @@ class Stream:
                     unsent[0] = unsent[0][count:]
         except BlockingIOError:
             pass
-        except ConnectionError:  # A read reports it.
+        except ConnectionError:  # Nobody reads any more.
             unsent.clear()
 
     def next_size(self) -> int:
@@ -122,34 +110,40 @@ class Stream:
         return message
 
 
-class Task:
+class Kept:
+    """A message that may be needed again, in memory or in an unlinked file."""
+
     def __init__(self, data: memoryview) -> None:
         self.data: memoryview | None = data
         self.size, self.losses = len(data), 0
         self.file: Any = None
 
     def move_to_file(self) -> None:
-        """If the disk is full, the task cannot be repeated."""
+        """If the disk is full, it has neither data nor a file afterwards."""
         import tempfile
 
-        data, self.data = self.data or memoryview(b""), None
-        try:
-            directory = os.environ.get("TMPDIR") or "/var/tmp"
-            self.file = tempfile.TemporaryFile(buffering=0, dir=directory)  # noqa: SIM115
+        data, self.data = self.data, None
+        directory = os.environ.get("TMPDIR") or "/var/tmp"
+        with suppress(OSError):
+            self.file = self.file or tempfile.TemporaryFile("w+b", 0, dir=directory)  # noqa: SIM115
             private.add(self.file)
             while data:
                 data = data[self.file.write(data) :]
-        except OSError:
+        if data:
             self.close()
 
     def load(self) -> memoryview:
-        if self.data is None:
-            self.file.seek(0)
-            self.data = read_exactly(self.file.fileno(), self.size)
-            self.close()
-        return self.data
+        if self.data is not None:
+            return self.data
+        self.file.seek(0)
+        return memoryview(self.file.readall())
 
     def close(self) -> None:
         if self.file:
             self.file.close()
         self.file = None
+
+    __del__ = close
+
+
+os.register_at_fork(after_in_child=close_private)

@@ -4,6 +4,7 @@ import os
 import sys
 
 import _mos_counts as counts
+from _mos_counts import DefaultSize, is_in_worker
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -13,17 +14,9 @@ if TYPE_CHECKING:
 
     Arguments = dict[str, Any]
 
-DIRECTORY = os.path.dirname(__file__)
-IN_WORKER: str = sys.modules["_mos_hook"].IN_WORKER
-# _mos_growth knows the pools of Python 3.8 and later.
+DIRECTORY: str = sys.modules["_mos_hook"].DIRECTORY
+# The adapters know the pools of Python 3.8 and later.
 CAN_GROW = sys.hexversion >= 0x03080000
-
-
-class DefaultSize(int):
-    """A pool size that the program has not chosen."""
-
-    # The threads that a ThreadPool starts with.
-    threads = 0
 
 
 def pool_size() -> int:
@@ -32,13 +25,18 @@ def pool_size() -> int:
     return max(counts.count, int(size) if size.isdecimal() else 0)
 
 
-def is_in_worker() -> bool:
-    return IN_WORKER in os.environ
+def node_cpus() -> int:
+    """What the standard library would count for a default pool without mos."""
+    if sys.version_info >= (3, 13):
+        return len(counts.real_mask(0))
+    return counts.real_count() or 1
 
 
-def thread_pool_size(threads: int, most: int) -> int:
-    size = DefaultSize(max(threads, most))
-    size.threads = threads
+def thread_pool_size(threads: int, most: int, native: int = 0) -> int:
+    if most <= threads or not CAN_GROW:
+        return threads
+    size = DefaultSize(most)
+    size.threads, size.native = threads, native or most
     return size
 
 
@@ -131,15 +129,9 @@ def patch_pool(module: "ModuleType") -> None:
         if not isinstance(arguments["self"], module.ThreadPool):
             size_pool(arguments, "processes")
         elif arguments.get("processes") is None and not counts.is_local:
-            from _mos_thread_pools import native_cpus
-
-            arguments["processes"] = thread_pool_size(native_cpus(), counts.count)
+            arguments["processes"] = thread_pool_size(node_cpus(), counts.count)
 
     before(module.Pool, "__init__", change)
-    if CAN_GROW:
-        import _mos_growth
-
-        _mos_growth.patch_pool(module)
 
 
 def patch_executor(module: "ModuleType") -> None:
@@ -150,22 +142,23 @@ def patch_executor(module: "ModuleType") -> None:
             arguments["max_workers"] = DefaultSize(counts.loky_limit(pool_size()))
 
     before(module.ProcessPoolExecutor, "__init__", change)
-    if CAN_GROW:
-        import _mos_growth
-
-        _mos_growth.patch_executor(module)
 
 
 def patch_thread_executor(module: "ModuleType") -> None:
-    import _mos_thread_pools
+    def change(arguments: "Arguments") -> None:
+        if arguments.get("max_workers") is None:
+            threads = min(32, node_cpus() + 4) if CAN_GROW else 5 * node_cpus()
+            # A program may expect a thread for each CPU that it has counted.
+            most = counts.count + 4
+            arguments["max_workers"] = thread_pool_size(threads, most, min(32, most))
 
-    _mos_thread_pools.patch(module)
+    before(module.ThreadPoolExecutor, "__init__", change)
 
 
 def patch_joblib(module: "ModuleType") -> None:
     threading = module.ThreadingBackend
 
-    def node_cpus() -> int:
+    def home_cpus() -> int:
         return counts.loky_limit(len(counts.home_cpus))
 
     def resolve(n_jobs: "int | None", cpus: int) -> "Any":
@@ -185,8 +178,8 @@ def patch_joblib(module: "ModuleType") -> None:
             if n_jobs < 0:
                 arguments["n_jobs"] = DefaultSize(resolve(n_jobs, pool_size()))
         # scikit-learn resolves -1 before it gets here.
-        elif n_jobs < 0 or n_jobs == resolve(-1, counts.count) > node_cpus():
-            threads = resolve(min(n_jobs, -1), node_cpus())
+        elif n_jobs < 0 or n_jobs == resolve(-1, counts.count) > home_cpus():
+            threads = resolve(min(n_jobs, -1), home_cpus())
             arguments["n_jobs"] = thread_pool_size(
                 threads, resolve(n_jobs, counts.count)
             )
@@ -195,7 +188,7 @@ def patch_joblib(module: "ModuleType") -> None:
         before(backend, "effective_n_jobs", count)
         before(backend, "configure", configure)
     # Its remaining use is to divide one node's CPUs among the workers' compute threads.
-    vars(module)["cpu_count"] = node_cpus
+    vars(module)["cpu_count"] = home_cpus
 
 
 def patch_dask(module: "ModuleType") -> None:
@@ -210,13 +203,13 @@ def patch_dask(module: "ModuleType") -> None:
 
 def may_fill_cluster() -> bool:
     """For a default pool that cannot grow later."""
-    from _mos_growth import claim
+    import _mos_warden
 
-    return not is_in_worker() and claim(counts.count)
+    return not is_in_worker() and _mos_warden.admit(100, 0)
 
 
 def patch_local_cluster(module: "ModuleType") -> None:
-    node_cpus, with_process = module.CPU_COUNT, module.Nanny
+    cpus, with_process = module.CPU_COUNT, module.Nanny
 
     def change(arguments: "Arguments") -> None:
         processes = arguments.get("processes")
@@ -235,7 +228,7 @@ def patch_local_cluster(module: "ModuleType") -> None:
             return
         # Dask would divide the memory of one node among all workers.
         share = min(
-            (arguments.get("threads_per_worker") or 1) / min(counts.count, node_cpus),
+            (arguments.get("threads_per_worker") or 1) / min(counts.count, cpus),
             1.0,
         )
         arguments.setdefault("worker_kwargs", {}).setdefault("memory_limit", share)

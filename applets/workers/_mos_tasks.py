@@ -1,7 +1,8 @@
-"""The side of a replaceable worker: gets tasks from the broker, and returns their results."""
+"""The side of a replaceable worker: gets tasks from the relay, and returns their results."""
+
+from __future__ import annotations
 
 import os
-import signal
 import sys
 import threading
 from contextlib import suppress
@@ -10,9 +11,10 @@ from time import monotonic
 
 import _mos_effects as effects
 import _mos_queues as queues
-import _mos_retry as retry
 import _mos_warden as warden
-from _mos_template import private, sibling
+from _mos_adapter import Adapter, has_green_threads, sibling
+from _mos_messages import private
+from _mos_warden import tell_host
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -26,6 +28,38 @@ NOTICE_SECONDS = 0.2
 # How long a worker waits for its next task in the request that has sent a result.
 BRIEF_SECONDS = 0.02
 MAX_FAST_MESSAGE = (1 << 31) - 2
+# Which of a worker's tasks may be repeated. The first two apply only to tasks without effects.
+FIRST_TASK, ANY_TASK, DESPITE_EFFECTS = range(3)
+# The first byte of a worker's message has these flags. After its last, it uses the pool's own queues.
+HAS_RESULT, WANTS_TASK, WITHDRAWS, IS_LAST = 1, 2, 4, 8
+# Other queues may pickle or frame their messages differently.
+KNOWN_QUEUES = (
+    "concurrent.futures.process",
+    "loky.backend.queues",
+    "loky.process_executor",
+    "multiprocess.queues",
+    "multiprocessing.queues",
+)
+
+
+class Policy:
+    """How the workers of a pool are replaced."""
+
+    def __init__(self, pool: Adapter) -> None:
+        self.recycles, method = pool.recycles, pool.method
+        default = ANY_TASK if pool.recycles else FIRST_TASK
+        self.scope = DESPITE_EFFECTS if effects.retries_all else default
+        self.is_forked = method in ("fork", "forkserver")
+        # An initializer, or the import of the main module.
+        self.has_startup_code = pool.has_initializer or method not in ("fork", "loky")
+        # Nothing that it does before its first task matters, and home has none of its memory.
+        is_plain_loky = method == "loky" and not self.has_startup_code
+        self.starts_exempt = effects.retries_all or is_plain_loky
+
+
+def is_supported(pool: Adapter) -> bool:
+    modules = [type(it).__module__ for it in (pool.tasks, pool.results)]
+    return not has_green_threads() and all(it.endswith(KNOWN_QUEUES) for it in modules)
 
 
 class NoLock:
@@ -41,38 +75,37 @@ class NoLock:
 class Client:
     """Once the channel is closed, the worker is an ordinary one, and uses the pool's queues."""
 
-    def __init__(self, process: "Any", tasks: "Any", results: "Any") -> None:
+    def __init__(self, process: Any, tasks: Any, results: Any) -> None:
         self.tasks, self.results = tasks, results
         self.channel, self.policy = process._mos_channel, process._mos_policy
-        self.first_pid = vars(process).get("_mos_first_pid")
+        self.is_replacement = process._mos_is_replacement
         self.loads = sibling(process, "reduction").ForkingPickler.loads
         self.util = sibling(process, "util")
-        self.is_exempt = self.policy.scope == retry.DESPITE_EFFECTS
+        self.is_exempt = self.policy.scope == DESPITE_EFFECTS
         self.is_fast = sys.modules["_mos_hook"].has_fast_queues()
         self.is_replaceable, self.has_started = True, False
-        self.is_last_task = self.policy.scope == retry.FIRST_TASK
+        self.is_last_task = self.policy.scope == FIRST_TASK
         self.began_at = self.told_at = 0.0
         # The current task is kept until its result has been sent.
         self.task: object = None
         # A result and its pickle.
         self.unsent: tuple[object, bytes] | None = None
-        # The read of an answer that the broker owes.
+        # The read of an answer that the relay owes.
         self.next_read: Any = None
         self.fd = self.channel.fileno()
         os.set_inheritable(self.fd, False)
         private.add(self.channel)
 
     def start(self) -> None:
-        if self.first_pid:  # The broker's thread blocks it.
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGPIPE])
         effects.watch_start(self.policy.starts_exempt)
         effects.resume()
+        effects.watch_streams()
         if self.is_exempt:
             effects.track_files()
 
     def begin(self) -> None:
         if self.is_replaceable and not self.is_exempt:
-            effects.tell_host(effects.BEGIN, self.fd)
+            tell_host(warden.BEGIN, self.fd)
             self.told_at = monotonic()
 
     def may_write(self, thread: threading.Thread) -> bool:
@@ -95,20 +128,20 @@ class Client:
                 warden.about_worker(
                     os.getpid(), warden.EXEMPT if is_replaceable else warden.REVOKE
                 )
-            effects.tell_host(effects.STOP)
+            tell_host(warden.STOP)
         if self.is_exempt:
-            return is_replaceable and effects.tell_host(effects.EXEMPT)
-        return effects.tell_host(effects.END, self.fd)
+            return is_replaceable and tell_host(warden.BEGIN_EXEMPT)
+        return tell_host(warden.END, self.fd)
 
     def close(self) -> None:
         effects.stop_watching()
         self.channel.close()
 
     def send(
-        self, flags: int, data: bytes = b"", timeout: "float | None" = BRIEF_SECONDS
+        self, flags: int, data: bytes = b"", timeout: float | None = BRIEF_SECONDS
     ) -> None:
         """A remote worker reads the answer in the same request."""
-        if flags & (retry.WANTS_TASK | retry.IS_LAST):
+        if flags & (WANTS_TASK | IS_LAST):
             self.next_read = queues.Read(NoLock(), self.channel)
         if self.is_fast and queues.is_remote() and len(data) < MAX_FAST_MESSAGE:
             write = queues.Write(NoLock(), self.channel)
@@ -118,12 +151,12 @@ class Client:
         else:
             self.channel.send_bytes(bytes([flags]) + data)
 
-    def receive(self, timeout: "float | None") -> "Any":
+    def receive(self, timeout: float | None) -> Any:
         """Returns an empty message after the timeout."""
         timeout = timeout and min(timeout, queues.MAX_TIMEOUT)
         deadline = queues.deadline_of(True, timeout)
         if not self.next_read:
-            self.send(retry.WANTS_TASK, timeout=timeout)
+            self.send(WANTS_TASK, timeout=timeout)
         read, self.next_read = self.next_read, None
         if self.is_fast:
             message = read.message(deadline)
@@ -131,14 +164,14 @@ class Client:
             message = self.channel.recv_bytes() if self.channel.poll(timeout) else None
         if message is None:
             # A task may be on its way.
-            self.send(retry.WITHDRAWS)
+            self.send(WITHDRAWS)
             return self.channel.recv_bytes()
         return message
 
     def leave(self, result: bytes = b"") -> None:
         """Returns when the pool has all of this worker's results."""
         with suppress(EOFError, ConnectionError):
-            self.send(retry.IS_LAST | retry.HAS_RESULT * bool(result), result, None)
+            self.send(IS_LAST | HAS_RESULT * bool(result), result, None)
             self.receive(None)
         self.close()
 
@@ -151,26 +184,26 @@ class Client:
             with suppress(OSError, ValueError):
                 effects.declare_files()
             return False
-        return bool(self.policy.has_startup_code) and not effects.tell_host(effects.ASK)
+        return bool(self.policy.has_startup_code) and not tell_host(warden.IS_WATCHED)
 
     def send_unsent(self, flags: int = 0) -> None:
         """Destructors follow the result, as they do natively. Those of joblib's arrays must not run twice."""
         unsent, self.unsent = self.unsent, None
         if unsent:
-            self.send(retry.HAS_RESULT | flags, unsent[1])
+            self.send(HAS_RESULT | flags, unsent[1])
             self.task = None
 
-    def get(self, **kwargs: "Any") -> object:
+    def get(self, **kwargs: Any) -> object:
         if self.channel.closed:
             return self.tasks.get(**kwargs)
         is_watched = bool(self.unsent)
         try:
-            self.send_unsent(retry.WANTS_TASK)
+            self.send_unsent(WANTS_TASK)
             if self.finish_startup():
-                if not self.first_pid:
+                if not self.is_replacement:
                     self.leave()
                     return self.get(**kwargs)
-                # The broker may have no other worker for the lost task.
+                # The relay may have no other worker for the lost task.
                 self.is_replaceable, self.is_last_task = False, True
             if not self.next_read:
                 self.begin()
@@ -181,20 +214,14 @@ class Client:
         if not message:
             raise sys.modules["queue"].Empty
         self.began_at = monotonic()
+        effects.watch_streams()
         # It may have migrated while it waited. Otherwise the watch continues from the previous task.
         if not is_watched or self.began_at > self.told_at + NOTICE_SECONDS:
             self.begin()
         self.task = self.loads(message)
         return self.task
 
-    def put(self, item: "Any") -> None:
-        # An executor's worker announces its exit with the pid by which the executor knows it.
-        exits = type(item) is int or getattr(item, "exit_pid", None) is not None
-        if exits and self.first_pid:
-            if type(item) is int:
-                item = self.first_pid
-            else:
-                item.exit_pid = self.first_pid
+    def put(self, item: Any) -> None:
         if self.channel.closed:
             self.results.put(item)
             return
@@ -206,20 +233,22 @@ class Client:
         )
         is_watched = not self.is_last_task and self.end()
         is_short = monotonic() < self.began_at + SHORT_SECONDS
+        # An executor's worker announces its exit with its pid.
+        exits = isinstance(item, int) or getattr(item, "exit_pid", None) is not None
         if exits or self.is_last_task:
             self.leave(pickled.pop())
-        elif not self.policy.is_transient:
-            self.send(retry.HAS_RESULT | retry.WANTS_TASK, pickled.pop())
+        elif not self.policy.recycles:
+            self.send(HAS_RESULT | WANTS_TASK, pickled.pop())
         elif is_watched and is_short:  # It may exit instead of taking another task.
             self.unsent = item, pickled.pop()
             return
         else:
-            self.send(retry.HAS_RESULT, pickled.pop())
+            self.send(HAS_RESULT, pickled.pop())
         self.task = None
 
 
-def runner(process: "Any") -> "Callable[..., object]":
-    """Returns the worker's main function, changed to use the broker."""
+def runner(process: Any) -> Callable[..., object]:
+    """Returns the worker's main function, changed to use the relay."""
     target = process._target
 
     def run(tasks: object, results: object, *args: object) -> None:

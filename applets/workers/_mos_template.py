@@ -1,255 +1,274 @@
-"""Starts workers later, as if they had been started with their pool.
+"""Starts late workers of a pool that forks, as if they had been started with the first ones.
 
 A worker inherits globals, fds, the environment and the working directory, all of which the program may
-change once it has its pool. A template is a fork of the program at that time, which starts the later
-workers as its own children and reports their exit codes.
+change once it has its pool. A template is a copy of the first worker from before it has run anything.
+It is an orphan, so that the program does not see it. It starts the late workers as its own children,
+reports their exit codes, and closes each file that the workers have closed.
 """
 
+from __future__ import annotations
+
+import _socket
+import gc
+import marshal
 import os
-import sys
+import select
+import signal
+from _thread import RLock
+from array import array
 from contextlib import suppress
-from importlib import import_module
-from weakref import WeakSet
+
+from _mos_adapter import Adapter, sibling
+from _mos_messages import Socket, socket_pair
+from _mos_process import hook
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
-SIGKILL, SIGTERM = 9, 15
 # The exit code of a worker whose template has been killed, as with a fork server.
 UNKNOWN_EXIT = 255
+MAX_MESSAGE = 1 << 16
 # The workers of a pool differ only in these.
-OWN_ATTRIBUTES = "_identity", "_mos_first_pid", "_mos_policy", "_name"
-# Connections that a forked child closes, so that their peers see when this process ends.
-private: "WeakSet[Any]" = WeakSet()
+OWN_ATTRIBUTES = "_identity", "_mos_is_replacement", "_name"
 
 
-def close(file: "Any") -> None:
-    """Connection.close() forgets the fd last, so that a fork in another thread could close it again."""
-    if getattr(file, "_handle", None) is None:
-        file.close()
-    else:
-        fd, file._handle = file._handle, None
-        os.close(fd)
+def send(socket: Socket, message: Any, fds: list[int] | None = None) -> None:
+    rights = [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, array("i", fds))] if fds else []
+    socket.sendmsg([marshal.dumps(message)], rights, _socket.MSG_NOSIGNAL)
 
 
-def close_private() -> None:
-    for file in list(private):
-        with suppress(OSError):
-            close(file)
-
-
-def as_socket(connection: "Any") -> "Any":
-    """A default timeout for sockets must not leave the connection nonblocking."""
-    import socket
-
-    duplicate = socket.socket(fileno=os.dup(connection.fileno()))
-    duplicate.setblocking(True)
-    return duplicate
-
-
-def sibling(process: "Any", name: str) -> "Any":
-    """A module of multiprocessing, or of multiprocess if the process belongs to that."""
-    base = next(it for it in type(process).__mro__ if it.__name__ == "BaseProcess")
-    return import_module(base.__module__.split(".")[0] + "." + name)
-
-
-def clone(process: "Any") -> "Any":
-    """Copies a process that has not been started. The hook starts a clone unchanged."""
-    other = object.__new__(type(process))
-    vars(other).update(vars(process), _parent_pid=os.getpid(), _mos_is_clone=True)
-    vars(other).pop("_Popen", None)
-    return other
-
-
-def start_clone(process: "Any", **attributes: object) -> "Any":
-    """Returns the Popen. The clone is not among active_children()."""
-    other = clone(process)
-    vars(other).update(attributes)
-    other.start()
-    sibling(process, "process")._children.discard(other)
-    return other._popen
+def identity(path: str) -> tuple[int, ...] | None:
+    try:
+        return os.stat(path)[1:3]
+    except FileNotFoundError:
+        return None
 
 
 class Popen:
     """What multiprocessing needs of a worker that is a template's child."""
 
-    def __init__(self, template: "Template", pid: int, status: "Any") -> None:
+    def __init__(self, template: Template, pid: int, status: Socket) -> None:
+        # The template kills its workers when it is dropped.
         self.template, self.pid, self.status = template, pid, status
-        self.sentinel: int = status.fileno()
+        self.sentinel, self.close = status.fileno(), status.close
         self.returncode: int | None = None
 
-    def wait(self, timeout: "float | None" = None) -> "int | None":
-        if self.returncode is None and self.status.poll(timeout):
-            with self.template.lock:
-                if self.returncode is None:
-                    try:
-                        self.returncode = self.status.recv()
-                    except EOFError:
-                        self.kill()
-                        self.returncode = UNKNOWN_EXIT
-                    self.template.release()
+    def wait(self, timeout: float | None = None) -> int | None:
+        if self.returncode is None:
+            poller = select.poll()
+            poller.register(self.sentinel, select.POLLIN)
+            if poller.poll(timeout and max(timeout, 0) * 1000):
+                code = self.status.recv(MAX_MESSAGE, _socket.MSG_PEEK)
+                self.returncode = marshal.loads(code) if code else UNKNOWN_EXIT
         return self.returncode
 
-    def poll(self) -> "int | None":
+    def poll(self) -> int | None:
         return self.wait(0)
 
-    def kill(self, signal: int = SIGKILL) -> None:
-        try:
-            if self.returncode is None:
-                os.kill(self.pid, signal)
-        except ProcessLookupError:
-            pass
+    def kill(self, number: int = signal.SIGKILL) -> None:
+        if self.poll() is None:
+            with suppress(ProcessLookupError):
+                os.kill(self.pid, number)
 
     def terminate(self) -> None:
-        self.kill(SIGTERM)
-
-    def close(self) -> None:
-        self.status.close()
+        self.kill(signal.SIGTERM)
 
 
 class Template:
-    def __init__(self, process: "Any") -> None:
-        """process is a worker that is about to be started."""
-        from threading import RLock
+    """The program's side."""
 
-        self.lock, self.connections = RLock(), sibling(process, "connection")
-        self.reduction = sibling(process, "reduction")
-        # Its owner, and its running workers.
-        self.users = 1
-        self.socket, far_end = self.connections.Pipe()
-        private.add(self.socket)
-        with far_end:
-            prepare_to_fork(process)
-            self.pid = os.fork()
-            if not self.pid:
-                try:
-                    self.socket = far_end
-                    self.serve(process)
-                finally:
-                    os._exit(0)
+    can_wait = True
 
-    def start(self, process: "Any", channel: "Any" = None) -> Popen:
-        """Starts a worker with the name of this process. Raises OSError if that fails."""
-        status, writer = self.connections.Pipe(False)
-        private.add(writer)
-        with self.lock, writer:
-            ends = [writer, channel] if channel else [writer]
-            attributes = {it: vars(process).get(it) for it in OWN_ATTRIBUTES}
-            self.socket.send((attributes, len(ends)))
-            with as_socket(self.socket) as socket:
-                self.reduction.sendfds(socket, [it.fileno() for it in ends])
-            try:
-                reply = self.socket.recv()
-            except EOFError:
-                reply = "the process that starts workers has ended"
-            if not isinstance(reply, int):
-                raise OSError(reply)
-            self.users += 1
+    def __init__(self) -> None:
+        self.lock, self.is_forked = RLock(), False
+        self.socket, self.far = socket_pair(_socket.SOCK_SEQPACKET)
+
+    def ask(self, *request: object, fds: list[int] | None = None) -> Any:
+        """Calls a method of Server. Returns None if the template has ended."""
+        with self.lock, suppress(OSError, EOFError):
+            send(self.socket, request, fds)
+            return marshal.loads(self.socket.recv(MAX_MESSAGE))
+
+    def start(
+        self, process: Any, start: Callable[[Any], object], is_late: bool
+    ) -> None:
+        if is_late:
+            process._Popen = self.start_late
+        elif not self.is_forked:
+            self.is_forked, process._mos_template = True, self.far
+        try:
+            start(process)
+        finally:
+            self.far.close()
+            vars(process).pop("_Popen", None)
+        if vars(process).pop("_mos_template", None):
+            # The pool notices the first worker's exit by the end of this pipe.
+            self.ask("close_pipe", os.fstat(process.sentinel)[1:3])
+
+    def start_late(self, process: Any) -> Popen:
+        status, far = socket_pair(_socket.SOCK_SEQPACKET)
+        ends = filter(None, [far, vars(process).get("_mos_channel")])
+        attributes = {it: vars(process).get(it) for it in OWN_ATTRIBUTES}
+        reply = self.ask("start", attributes, fds=[it.fileno() for it in ends])
+        if not isinstance(reply, int):
+            raise OSError(reply or "the process that starts workers has ended")
         return Popen(self, reply, status)
 
+    def has_more_files(self, pool: Adapter) -> bool:
+        """Whether the workers have closed any file but the unused ends of the queues."""
+        pids = [it.pid for it in pool.workers()]
+        ends = pool.tasks._writer.fileno(), pool.results._reader.fileno()
+        return bool(set(self.ask("unused_files", pids) or ()) - set(ends))
+
+    def keep_files_of(self, pids: list[int]) -> None:
+        self.ask("close_unused_files", pids)
+
     def release(self) -> None:
-        """The template exits once its owner has called this, and its workers have been joined."""
-        with self.lock:
-            self.users -= 1
-            if not self.users:
-                close(self.socket)
-                try:
-                    if not os.waitpid(self.pid, os.WNOHANG)[0]:
-                        os.kill(self.pid, SIGKILL)
-                        os.waitpid(self.pid, 0)
-                except OSError:  # The program has reaped it.
-                    pass
+        """It closes all of the program's files now, and exits with its last worker."""
+        self.far.close()
+        self.ask("release")
 
-    def serve(self, process: "Any") -> None:
-        import gc
 
-        # Finalizers and signal handlers are for the program and its workers.
-        collects = gc.isenabled()
-        gc.disable()
-        process._mos_template = (
-            os.getpid(),
-            process._parent_pid,
-            collects,
-            block_signals(),
-        )
-        private.add(self.socket)
-        become_starter(process)
-        workers: dict[int, tuple[Any, Any]] = {}
-        while True:
-            for ready in self.connections.wait([self.socket, *workers]):
-                if ready is self.socket:
-                    self.start_requested(process, workers)
-                    continue
-                popen, status = workers.pop(ready)
-                try:
-                    with status:
-                        status.send(popen.wait())
-                except OSError:  # Nobody waits for it.
-                    pass
+class Server:
+    """The template's side."""
 
-    def start_requested(
-        self, process: "Any", workers: "dict[int, tuple[Any, Any]]"
-    ) -> None:
-        attributes, count = self.socket.recv()
-        with as_socket(self.socket) as socket:
-            fds = self.reduction.recvfds(socket, count)
-        for fd in fds:
-            os.set_inheritable(fd, False)
-        status, channel, *_ = *map(self.connections.Connection, fds), None
-        private.add(status)
-        try:
-            popen = start_clone(process, _mos_channel=channel, **attributes)
-        except Exception as error:  # noqa: BLE001
-            self.socket.send(str(error))
-        else:
-            workers[popen.sentinel] = popen, status
-            self.socket.send(popen.pid)
-        if channel:
+    def __init__(self, socket: Socket, process: Any) -> None:
+        self.socket, self.process = socket, process
+        self.is_released = self.is_worker = False
+        # For the pipe that each worker holds: its pid, and the socket for its exit code.
+        self.workers: dict[int, tuple[int, Socket]] = {}
+        self.received: list[int] = []
+        if channel := vars(process).pop("_mos_channel", None):
             channel.close()
+        fds = set(map(int, os.listdir("/proc/self/fd"))) - {socket.fileno()}
+        files = {fd: identity(f"/proc/self/fd/{fd}") for fd in fds}
+        self.files = {fd: it for fd, it in files.items() if it}
+
+    def serve(self) -> None:
+        """Also returns in each new worker."""
+        while self.workers or not self.is_released:
+            poller = select.poll()
+            for fd in [self.socket.fileno(), *self.workers]:
+                poller.register(fd, select.POLLIN)
+            fd = poller.poll()[0][0]
+            if fd in self.workers:
+                self.report_exit(fd)
+                continue
+            flags = _socket.MSG_CMSG_CLOEXEC
+            data, rights, _, _ = self.socket.recvmsg(MAX_MESSAGE, 64, flags)
+            if not data:  # Whoever has killed the program could not find these.
+                for pid, _ in self.workers.values():
+                    os.kill(pid, signal.SIGKILL)
+                return
+            self.received = [fd for it in rights for fd in array("i", it[2])]
+            name, *arguments = marshal.loads(data)
+            reply = getattr(self, name)(*arguments)
+            if self.is_worker:
+                return
+            send(self.socket, reply)
+
+    def report_exit(self, fd: int) -> None:
+        pid, status = self.workers.pop(fd)
+        os.close(fd)
+        with suppress(OSError):
+            info: Any = os.waitid(os.P_PID, pid, os.WEXITED)
+            send(status, info.si_status * (1 if info.si_code == os.CLD_EXITED else -1))
+
+    def start(self, attributes: dict[str, object]) -> int | str:
+        status, channels = Socket(self.received[0]), self.received[1:]
+        try:
+            reader, writer = os.pipe()
+            pid = os.fork()
+        except OSError as error:
+            return str(error)
+        if pid:
+            self.workers[reader] = pid, status
+            for fd in [writer, *channels]:
+                os.close(fd)
+            return pid
+        for fd in [reader, *self.workers]:
+            os.close(fd)
+        self.workers.clear()
+        self.is_worker, self.status = True, status
+        vars(self.process).update(attributes)
+        connections = sibling(self.process, "connection")
+        for fd in channels:
+            self.process._mos_channel = connections.Connection(fd)
+        return 0
+
+    def unused_files(self, pids: list[int]) -> list[int]:
+        def may_have(pid: int, fd: int) -> bool:
+            """A lost worker has no fds, but its replacement needs them."""
+            with suppress(OSError):
+                is_same = identity(f"/proc/{pid}/fd/{fd}") == self.files[fd]
+                return is_same or not os.listdir(f"/proc/{pid}/fd")
+            return True
+
+        return [fd for fd in self.files if not any(may_have(it, fd) for it in pids)]
+
+    def close_files(self, fds: list[int]) -> None:
+        """A new worker's initializer closes such an fd again. Any other use fails with EBADF."""
+        placeholder = os.open("/", os.O_PATH)
+        for fd in fds:
+            del self.files[fd]
+            os.dup2(placeholder, fd, False)
+        os.close(placeholder)
+
+    def close_pipe(self, pipe: tuple[int, ...]) -> None:
+        self.close_files([fd for fd, it in self.files.items() if it == pipe])
+
+    def close_unused_files(self, pids: list[int]) -> None:
+        self.close_files(self.unused_files(pids))
+
+    def release(self) -> None:
+        self.close_files(list(self.files))
+        self.is_released = True
 
 
-def block_signals() -> "list[int]":
-    """Returns the previous mask."""
-    import signal
+def fork() -> int:
+    """If it is safe, this bypasses the handlers of os.register_at_fork(), which have just run."""
+    if len(os.listdir("/proc/self/task")) == 1:
+        with suppress(ImportError):
+            import ctypes
 
-    return list(signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals()))
+            return int(ctypes.PyDLL(None).fork())
+    return os.fork()
 
 
-def prepare_to_fork(process: "Any") -> None:
-    hook = sys.modules["_mos_hook"]
+def become_template(socket: Socket, process: Any, parent_sentinel: Any) -> None:
+    """Returns only in a late worker."""
+    server, program = None, os.getppid
+    try:
+        hook.announce(hook.HELPER)
+        if not fork():
+            hook.announce(hook.HELPER)
+            template, server = os.getpid(), Server(socket, process)
+            server.serve()
+    finally:
+        if not server or not server.is_worker:
+            os._exit(0)
+    # Workers watch and signal the process of their pool.
+    os.dup2(server.status.fileno(), parent_sentinel, False)
+    os.getppid = lambda: process._parent_pid if program() == template else program()
+
+
+def fork_from(process: Any, parent_sentinel: Any) -> None:
+    """Call in the first worker. It returns there, and in each late worker."""
+    socket, collects = vars(process).pop("_mos_template"), gc.isenabled()
+    # Finalizers and signal handlers are for the program and its workers.
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    gc.disable()
     hook.announce(hook.PARENT)
-    sibling(process, "util")._flush_std_streams()
-    if start_method(process) == "forkserver":
-        sibling(process, "forkserver").ensure_running()
-
-
-def start_method(process: "Any") -> str:
-    default = sibling(process, "context")._default_context
-    return str(getattr(process, "_start_method", None) or default.get_start_method())
-
-
-def become_starter(process: "Any") -> None:
-    """The program's children are not this process's, so it must not poll them."""
-    sibling(process, "process")._children = set()
-    if start_method(process) == "forkserver":
-        sibling(process, "forkserver")._forkserver.ensure_running = lambda: None
-    hook = sys.modules["_mos_hook"]
-    hook.announce(hook.HELPER)
-
-
-def restore(process: "Any") -> None:
-    """Call in a template's worker, to undo what it has inherited from the template."""
-    import gc
-    import signal
-
-    template, parent, collects, mask = process._mos_template
+    with suppress(OSError):
+        child = fork()
+        if not child:
+            become_template(socket, process, parent_sentinel)
+        elif child > 0:
+            os.waitpid(child, 0)
+            signal.sigtimedwait([signal.SIGCHLD], 0)
+    socket.close()
     if collects:
         gc.enable()
     signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-    # Workers watch and signal the process of their pool.
-    process._parent_pid, getppid = parent, os.getppid
-    os.getppid = lambda: parent if getppid() == template else getppid()
-
-
-os.register_at_fork(after_in_child=close_private)

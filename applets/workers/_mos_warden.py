@@ -1,13 +1,20 @@
-"""Requests to the job's warden, and messages to the user."""
+"""Requests to the job's warden and to a worker's host, and messages to the user."""
 
 import os
-from errno import ENOENT, EOWNERDEAD
+from errno import EAGAIN, ENOENT, EOWNERDEAD
 
 # The second is sys::launch::OWN_REQUEST.
 SYS_OPEN, OWN_REQUEST = 2, 0x6D6F7321
 # The requests about a worker, as in src/home/warden/pools/mod.rs.
 EXEMPT, REVOKE, WATCH, REPEATED, ASK, NEW, FLUSHES = range(7)
 MAX_COUNT = 63
+# The share of the job with which a thread pool asks for admission.
+THREADS = 255
+# The fd and the steps of src/guest/recovery/tasks.rs.
+HOST_FD = -0x6D6F74
+BEGIN, END, STOP, PAUSE, RESUME, BEGIN_EXEMPT, IS_WATCHED = range(7)
+# wire::tasks::Report::NEW_WORKER
+NEW_WORKER = 1 << 20
 
 
 def ask(name: str, value: int) -> int:
@@ -40,3 +47,23 @@ def about_worker(pid: int, request: int = ASK, count: int = 0) -> bool:
     """Returns whether the worker was lost, and may be replaced."""
     value = min(count, MAX_COUNT) << 25 | pid << 3 | request
     return ask("mosworker", value) == EOWNERDEAD
+
+
+def was_lost(pid: int) -> bool:
+    return ask("moslost", pid) == EOWNERDEAD
+
+
+def admit(percent: int, stalled: float) -> bool:
+    """Returns whether a pool may grow. Asking is not an effect of a task."""
+    tell_host(PAUSE)
+    errno = ask("mosadmit", min(int(stalled), 1 << 20) << 8 | percent)
+    tell_host(RESUME)
+    return errno != EAGAIN and (percent != THREADS or stalled >= 1)
+
+
+def tell_host(step: int, channel: int = NEW_WORKER) -> bool:
+    """Returns whether the process is remote, and its task could be repeated."""
+    try:
+        return os.lseek(HOST_FD, channel, step) == 1
+    except OSError:
+        return False

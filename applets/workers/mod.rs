@@ -188,28 +188,32 @@ pub fn export_fast_queues() {
 }
 
 pub fn export_python_hook() -> io::Result<()> {
-    let directory = cache::store(&[
-        ("sitecustomize.py", include_bytes!("sitecustomize.py")),
-        ("_mos_counts.py", include_bytes!("_mos_counts.py")),
-        ("_mos_sizes.py", include_bytes!("_mos_sizes.py")),
-        ("_mos_threads.py", include_bytes!("_mos_threads.py")),
-        (
-            "_mos_thread_pools.py",
-            include_bytes!("_mos_thread_pools.py"),
-        ),
-        ("_mos_demand.py", include_bytes!("_mos_demand.py")),
-        ("_mos_growth.py", include_bytes!("_mos_growth.py")),
-        ("_mos_template.py", include_bytes!("_mos_template.py")),
-        ("_mos_warden.py", include_bytes!("_mos_warden.py")),
-        ("_mos_retry.py", include_bytes!("_mos_retry.py")),
-        ("_mos_broker.py", include_bytes!("_mos_broker.py")),
-        ("_mos_tasks.py", include_bytes!("_mos_tasks.py")),
-        ("_mos_effects.py", include_bytes!("_mos_effects.py")),
-        ("_mos_messages.py", include_bytes!("_mos_messages.py")),
-        ("_mos_kernel.py", include_bytes!("_mos_kernel.py")),
-        ("_mos_queues.py", include_bytes!("queues.py")),
-        ("_mos_losses.py", include_bytes!("losses.py")),
-    ])?;
+    macro_rules! files {
+        ($($name:literal),*) => { [$(($name, include_bytes!($name).as_slice())),*] };
+    }
+    let modules = files![
+        "sitecustomize.py",
+        "_mos_adapter.py",
+        "_mos_counts.py",
+        "_mos_effects.py",
+        "_mos_executor.py",
+        "_mos_growth.py",
+        "_mos_kernel.py",
+        "_mos_messages.py",
+        "_mos_pool.py",
+        "_mos_process.py",
+        "_mos_relay.py",
+        "_mos_sizes.py",
+        "_mos_snapshot.py",
+        "_mos_supervisor.py",
+        "_mos_tasks.py",
+        "_mos_template.py",
+        "_mos_thread_pools.py",
+        "_mos_threads.py",
+        "_mos_warden.py"
+    ];
+    let queues = ("_mos_queues.py", include_bytes!("queues.py").as_slice());
+    let directory = cache::store(&[&modules[..], &[queues]].concat())?;
     // An empty entry would add the current directory.
     let current = env::var_os("PYTHONPATH").filter(|path| !path.is_empty());
     let others = current.iter().flat_map(env::split_paths);

@@ -26,7 +26,7 @@ const LONG_TASK: Duration = Duration::from_secs(60);
 /// Each task with an effect multiplies the number of tasks without one that must precede the end of points.
 const DOUBT_FACTOR: u32 = 4;
 
-/// `applets/workers/_mos_effects.py` has the same numbers.
+/// `applets/workers/_mos_warden.py` has the same numbers.
 #[derive(Clone, Copy)]
 enum Step {
     /// The worker could be replaced now.

@@ -225,7 +225,7 @@ def main():
     if POOL in ("joblib", "loky") and KIND != "initializer_module":
         for worker in multiprocessing.active_children():
             move(worker.pid, "2")
-    if POOL in ("pool", "limited_pool"):
+    if POOL == "pool":
         FACTOR = "not what the pool has inherited"
     with pool:
         if KIND not in ("first", *QUIET):

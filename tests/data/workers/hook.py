@@ -13,7 +13,8 @@ def no_poll():
     del select.poll
     import multiprocessing.pool
 
-    assert multiprocessing.pool.ApplyResult.mos_error is None
+    with multiprocessing.pool.Pool(1) as pool:
+        assert pool._pool.adapter and pool.apply(abs, [-1]) == 1
 
 
 def changed_module():

@@ -1,7 +1,8 @@
-//! Decides when a large pool may start all of its workers. No I/O.
+//! Decides when a pool of processes or threads may start more of its workers. No I/O.
 //!
 //! The admitted pools of a job share a limit, so that nested pools do not multiply its size. Tasks may
-//! wait for tasks that have no worker yet, so the limit rises for a pool in which none finishes.
+//! wait for tasks that have no worker yet, so the limit rises for a pool that is stuck: none of its tasks
+//! finishes, and it is idle or has been busy for long. A thread pool grows only if it is stuck.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -11,6 +12,8 @@ use crate::sys::ids::Pid;
 /// Sizes are percentages of the job's CPU count. The limit leaves room for a pool beside an idle one.
 const WHOLE_JOB: u32 = 100;
 const LIMIT: u32 = 2 * WHOLE_JOB;
+/// A thread pool has no share of the limit.
+const THREADS: u32 = 255;
 /// A busy pool may be spinning. Its limit rises at each power of this many seconds.
 const BUSY_SECONDS: u32 = 30;
 /// Hosts report CPU time about once a second.
@@ -23,7 +26,7 @@ const OVERLOADED: f64 = 0.5;
 
 #[derive(Clone, Copy)]
 pub(super) struct Request {
-    /// The size of the process's largest pool, or 0 if it has none any more.
+    /// The size of the process's largest pool, 0 if it has none any more, or [`THREADS`].
     pub percent: u32,
     /// The time since a task of the pool has finished.
     pub stalled_seconds: u32,
@@ -70,6 +73,10 @@ impl Admission {
                 0
             }
         };
+        if request.percent == THREADS {
+            // Its new threads need time to show whether it is still stuck.
+            return steps > 0 && self.stalls.remove(&pid).is_some();
+        }
         let own = self.admitted.remove(&pid).unwrap_or(0);
         let total = self.admitted.values().sum::<u32>() + request.percent;
         let is_admitted = request.percent <= own || total <= LIMIT + steps * WHOLE_JOB;
@@ -131,26 +138,25 @@ mod tests {
 
     #[test]
     fn a_stalled_pool_is_admitted_sooner_if_it_is_idle() {
-        let admitted_after = |share: f64| {
+        let admitted_after = |percent: u32, share: f64| {
             let (it, start) = (&mut Admission::default(), Instant::now());
-            assert!(ask(it, 1, 100) && ask(it, 2, 100));
+            assert!(percent == THREADS || ask(it, 1, 100) && ask(it, 2, 100));
             (0..100).find(|&stalled_seconds| {
                 let time = Duration::from_secs(stalled_seconds.into());
                 let usage = Usage {
                     cpu: time.mul_f64(share),
                     is_runnable: false,
                 };
-                it.decide(
-                    Pid(3),
-                    Request {
-                        percent: 100,
-                        stalled_seconds,
-                    },
-                    start + time,
-                    || usage,
-                )
+                let request = Request {
+                    percent,
+                    stalled_seconds,
+                };
+                it.decide(Pid(3), request, start + time, || usage)
             })
         };
-        assert_eq!([0.0, 0.05, 1.0].map(admitted_after), [3, 3, 30].map(Some));
+        for percent in [100, THREADS] {
+            let times = [0.0, 0.05, 1.0].map(|share| admitted_after(percent, share));
+            assert_eq!(times, [3, 3, 30].map(Some));
+        }
     }
 }

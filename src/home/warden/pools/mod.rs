@@ -13,7 +13,7 @@ use crate::sys::procfs;
 use crate::sys::seccomp::Response;
 
 /// Fails with `EAGAIN` if a pool must not start all of its workers yet, and otherwise with `EEXIST`
-/// (`applets/workers/_mos_growth.py`).
+/// (`applets/workers/_mos_warden.py`).
 pub(super) const ADMIT: &str = "mosadmit";
 /// The mode is a count, 22 bits for a worker's pid, and three bits for one of the next requests
 /// (`applets/workers/_mos_warden.py`). Fails with `EOWNERDEAD` if the worker was lost and may be replaced.

@@ -32,7 +32,7 @@ pub fn disabled_by(pid: Pid) -> Option<String> {
         Path::new(OsStr::from_bytes(
             &[format!("/proc/{pid}/root/").as_bytes(), it].concat(),
         ))
-        .join("_mos_losses.py")
+        .join("_mos_queues.py")
         .exists()
     };
     let environment = read("environ")?;

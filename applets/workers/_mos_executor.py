@@ -1,0 +1,271 @@
+"""The adapters for ProcessPoolExecutor, and for loky's, which joblib uses.
+
+An executor's manager thread waits for results and for the exits of workers, and takes any exit for the
+end of the pool. The adapter runs within that wait, and hides the exit of a worker that it replaces.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+from contextlib import nullcontext, suppress
+from itertools import compress
+
+import _mos_growth as growth
+from _mos_adapter import Adapter, require, require_common
+from _mos_queues import View
+from _mos_supervisor import Supervisor, WorkerLostError
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from types import ModuleType
+    from typing import Any
+
+RECHECK_SECONDS, RELAY_SECONDS = 1, 0.001
+HEADER_BYTES = 4
+FIELDS = """_adjust_process_count _call_queue _initializer _max_workers _pending_work_items _processes
+    _result_queue"""
+
+
+class ExecutorAdapter(Adapter):
+    context = "_mp_context"
+
+    def __init__(self, executor: Any, cls: type, adjust: Callable[[Any], None]) -> None:
+        executor._mos_unreported = []
+        # The executor forgets its workers and queues when it is shut down.
+        self.state, self.cls, self.adjust = dict(vars(executor)), cls, adjust
+        self.tasks, self.results = executor._call_queue, executor._result_queue
+        self.processes, self.pending = executor._processes, executor._pending_work_items
+        self.method = getattr(executor, self.context).get_start_method()
+        self.has_initializer = executor._initializer is not None
+        self.starts_at_once, self.recycles = self.kind()
+        self.supervisor, self.finished = Supervisor(self, executor._max_workers), 0
+        self.size, self.has_failed_tasks = executor._max_workers, False
+        reader, close = self.results._reader, self.tasks.close
+        reader._mos_adapter = self
+        reader._recv = functools.partial(reader._recv, read=self.read)
+
+        def close_with_supervisor() -> None:
+            """The queue's thread ends only once no process can read it."""
+            self.supervisor.close()
+            close()
+
+        self.tasks.close = close_with_supervisor
+
+    def kind(self) -> tuple[bool, bool]:
+        return self.method == "fork", bool(self.state.get("_max_tasks_per_child"))
+
+    def workers(self) -> list[Any]:
+        return list(self.processes.values())
+
+    def on_task_taken(self) -> None:
+        self.tasks._sem.release()
+
+    def lock(self) -> Any:
+        """What the executor holds while it changes its set of workers."""
+        return nullcontext()
+
+    def sized(self, size: int) -> Any:
+        """An executor with the same workers and queues. The program may read the real one's size."""
+        other: Any = object.__new__(self.cls)
+        vars(other).update(self.state, _max_workers=size)
+        return other
+
+    def start_allowed(self, executor: Any, start: Callable[[Any], None]) -> None:
+        supervisor = self.supervisor
+        with supervisor.lock:
+            if self.size != executor._max_workers:  # loky has resized it.
+                self.size = executor._max_workers
+                supervisor.growth.close()
+                supervisor.growth = growth.of_processes(self.size)
+            try:
+                allowed = None
+                while allowed != supervisor.growth.allowed:
+                    allowed = supervisor.growth.allowed
+                    start(self.sized(allowed) if allowed < self.size else executor)
+            finally:
+                supervisor.resume()
+
+    def fill(self, size: int) -> None:
+        with self.lock(), self.supervisor.lock:
+            while len(self.processes) < size:
+                self.adjust(self.sized(size))
+
+    def fill_allowed(self) -> None:
+        self.fill(self.supervisor.growth.allowed)
+
+    def read(self, fd: int, size: int) -> bytes:
+        """A worker may be lost in the middle of a message."""
+        while size > HEADER_BYTES and not self.results._reader.poll(RECHECK_SECONDS):
+            self.has_failed_tasks = True
+            self.supervisor.check_workers()
+            self.has_failed_tasks = False
+        return os.read(fd, size)
+
+    def wait(self, wait: Callable[..., list[Any]], objects: list[Any]) -> list[Any]:
+        """The manager takes a ready wakeup pipe for no event, and an empty list for a broken pool."""
+        supervisor, (results, wakeup) = self.supervisor, objects[:2]
+        allowed = supervisor.growth.allowed
+        supervisor.check_growth(self.finished, len(self.pending))
+        if allowed < supervisor.growth.allowed:
+            supervisor.grow(self.fill_allowed)
+            return [wakeup]
+        ready = wait(objects, supervisor.growth.timeout)
+        if int in map(type, ready):
+            exited = [it for it in self.workers() if it.sentinel in ready]
+            verdicts = list(map(supervisor.is_replaced, exited))
+            if False in verdicts:
+                ready = wait(objects, 0)
+                self.has_failed_tasks = bool(self.pending) and results not in ready
+                return ready
+            for process in compress(exited, verdicts):
+                self.replace(process)
+            ready = wait([results], RELAY_SECONDS)
+        self.finished += results in ready
+        if supervisor.error:
+            raise supervisor.error
+        return [results if results in ready else wakeup]
+
+    def replace(self, process: Any) -> None:
+        with self.lock():
+            size = len(self.processes)
+            self.processes.pop(process.pid).join()
+        self.fill(size)
+
+    def complete(self) -> None:
+        """The standard executor starts spawned workers only for tasks, even natively."""
+        is_intact = self.processes and all(it.exitcode is None for it in self.workers())
+        starts_all = self.starts_at_once or isinstance(self, LokyAdapter)
+        if is_intact and starts_all and self.supervisor.growth.is_limited():
+            self.supervisor.complete(self.fill_allowed)
+
+    def finish(self) -> None:
+        supervisor, reader = self.supervisor, self.results._reader
+        with suppress(WorkerLostError):
+            supervisor.check_workers()
+        supervisor.finish()
+        if supervisor.error and not self.has_failed_tasks:
+            self.state["_mos_unreported"].append(supervisor.error)
+        del reader._mos_adapter, reader._recv, self.tasks.close, self.supervisor
+
+
+class LokyAdapter(ExecutorAdapter):
+    context = "_context"
+
+    def kind(self) -> tuple[bool, bool]:
+        return False, True
+
+    def lock(self) -> Any:
+        return self.state["_processes_management_lock"]
+
+
+def adapter_of(reader: object) -> Any:
+    return getattr(reader, "_mos_adapter", None)
+
+
+def create(executor: Any, init: Callable[[], None]) -> None:
+    """It gets its adapter with its first worker."""
+    init()
+
+
+def check_internals(module: ModuleType, kind: type[ExecutorAdapter]) -> None:
+    require_common("multiprocessing")
+    lock = " _processes_management_lock" if kind is LokyAdapter else ""
+    needed = {
+        "ProcessPoolExecutor": f"{FIELDS} {kind.context}{lock}",
+        "_process_worker": "(call_queue result_queue)",
+    }
+    if hasattr(module, "_queue_management_worker"):  # Python 3.8
+        needed["_queue_management_worker"] = "call_queue result_queue wait"
+    else:
+        manager = "_ExecutorManagerThread"
+        needed[manager] = "join_executor_internals result_queue"
+        needed[manager + ".wait_result_broken_or_wakeup"] = "wait wakeup_reader"
+    require(module, needed)
+
+
+def patch_manager(module: Any) -> None:
+    def finishing(run: Any, results_of: Callable[..., Any]) -> Callable[..., None]:
+        def run_and_finish(*args: Any) -> None:
+            adapter = adapter_of(results_of(*args)._reader)
+            try:
+                run(*args)
+            finally:
+                if adapter:
+                    adapter.finish()
+
+        return run_and_finish
+
+    if hasattr(module, "_queue_management_worker"):
+        run = module._queue_management_worker
+        module._queue_management_worker = finishing(run, lambda *args: args[5])
+        return
+    cls = module._ExecutorManagerThread
+    join = cls.join_executor_internals
+
+    def complete_and_join(self: Any) -> None:
+        if adapter := adapter_of(self.result_queue._reader):
+            adapter.complete()
+        join(self)
+
+    cls.run = finishing(cls.run, lambda it: it.result_queue)
+    cls.join_executor_internals = complete_and_join
+
+
+def report_losses(module: Any) -> None:
+    """A worker that is lost after its last result may have held output, and no future says so."""
+    cls = module.ProcessPoolExecutor
+    submit, shutdown = cls.submit, cls.shutdown
+
+    @functools.wraps(submit)
+    def submit_and_report(self: Any, /, *args: object, **kwargs: object) -> object:
+        try:
+            return submit(self, *args, **kwargs)
+        except module.BrokenProcessPool:
+            self._mos_unreported = []
+            raise
+
+    @functools.wraps(shutdown)
+    def shutdown_and_report(self: Any, *args: object, **kwargs: object) -> None:
+        shutdown(self, *args, **kwargs)
+        for error in vars(self).pop("_mos_unreported", ()):
+            raise module.BrokenProcessPool(*error.args)
+
+    cls.submit, cls.shutdown = submit_and_report, shutdown_and_report
+
+
+def install(module: Any) -> None:
+    kind = LokyAdapter if "loky" in module.__name__ else ExecutorAdapter
+    check_internals(module, kind)
+    cls = module.ProcessPoolExecutor
+    adjust = cls._adjust_process_count
+    wait = module.wait if kind is LokyAdapter else module.mp.connection.wait
+
+    def wait_with_adapter(objects: list[Any], *args: object) -> Any:
+        adapter = adapter_of(objects[0])
+        try:
+            return adapter.wait(wait, objects) if adapter else wait(objects, *args)
+        except WorkerLostError:
+            adapter.has_failed_tasks = bool(adapter.pending)
+            return []
+
+    def with_adapter(start: Callable[[Any], None]) -> Callable[[Any], None]:
+        def start_allowed(self: Any) -> None:
+            if self._call_queue is None:  # It has been shut down.
+                start(self)
+                return
+            adapter = adapter_of(self._result_queue._reader) or kind(self, cls, adjust)
+            adapter.start_allowed(self, start)
+
+        return start_allowed
+
+    patch_manager(module)
+    for name in {"_adjust_process_count", "_launch_processes"} & vars(cls).keys():
+        setattr(cls, name, with_adapter(getattr(cls, name)))
+    if kind is LokyAdapter:
+        module.wait = wait_with_adapter
+    else:
+        report_losses(module)
+        connection = View(module.mp.connection, wait=wait_with_adapter)
+        module.mp = View(module.mp, connection=connection)

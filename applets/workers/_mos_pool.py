@@ -1,0 +1,313 @@
+"""The adapter for Pool and ThreadPool, of multiprocessing and of multiprocess.
+
+Natively, a Pool replaces a dead worker and waits for its task for ever. If the task cannot be repeated,
+this fails its jobs, and abandons its queues and the threads that use them.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections import deque
+from contextlib import suppress
+from time import sleep
+
+from _mos_adapter import Adapter, require, require_common
+from _mos_counts import DefaultSize
+from _mos_growth import ThreadGrowth
+from _mos_queues import View
+from _mos_supervisor import Supervisor, WorkerLostError
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from types import ModuleType
+    from typing import Any
+
+RECHECK_SECONDS, RELAY_SECONDS = 1, 0.001
+INTERNALS = {
+    "Pool": """_cache _change_notifier _ctx _initializer _inqueue _maxtasksperchild _outqueue _pool
+        _processes _quick_get _quick_put _repopulate_pool _state _worker_handler CLOSE RUN""",
+    "Pool._handle_workers": """(cls cache taskqueue ctx Process processes pool inqueue outqueue initializer
+        initargs maxtasksperchild wrap_exception)""",
+    "Pool._help_stuff_finish": "(inqueue task_handler size)",
+    "Pool._join_exited_workers": "(pool)",
+    "Pool._maintain_pool": "(ctx Process processes pool)",
+    "Pool._map_async": "(self func iterable mapper chunksize)",
+    "Pool._repopulate_pool_static": "(ctx Process processes pool)",
+    "Pool._terminate_pool": """(cls taskqueue inqueue outqueue pool change_notifier worker_handler
+        task_handler result_handler)""",
+    "Pool._wait_for_updates": "(sentinels change_notifier timeout)",
+    "ApplyResult": "_error_callback _event _success _value",
+    "IMapIterator": "_cond _items",
+    "ThreadPool": "_setup_queues",
+    "_PoolCache": "",
+    "wait": "",
+    "worker": "(inqueue outqueue initializer initargs maxtasks)",
+}
+
+
+class Workers(list):  # type: ignore[type-arg]
+    """The workers of a Pool. Its threads get this list, but not the pool."""
+
+    adapter: ThreadPoolAdapter
+
+
+class ThreadPoolAdapter:
+    """Counts the tasks of a pool that has not started all of its workers."""
+
+    def __init__(self, pool: Any, growth: Any) -> None:
+        self.growth, self.submitted, self.finished = growth, 0, 0
+        self.list = pool._pool = Workers()
+        self.list.adapter, pool._processes = self, growth.size
+        put, get, notifier = pool._quick_put, pool._quick_get, pool._change_notifier
+        notifier._mos_growth = growth
+
+        def put_and_count(task: object) -> None:
+            # A large task blocks here until a worker reads it.
+            self.submitted += task is not None
+            is_first_to_wait = self.submitted - self.finished == growth.allowed + 1
+            if is_first_to_wait and growth.is_limited():
+                notifier.put(None)
+            put(task)
+
+        def get_and_count() -> object:
+            result = get()
+            self.finished += 1
+            return result
+
+        if growth.is_limited():
+            pool._quick_put, pool._quick_get = put_and_count, get_and_count
+
+    def maintain(self, reap: Callable[[Any], bool], fill: Callable[[], None]) -> None:
+        reap(self.list)
+        self.growth.check(
+            self.finished, self.submitted - self.finished > self.growth.allowed
+        )
+        fill()
+
+    def handle_workers(self, handle: Callable[..., None], *args: Any) -> None:
+        handle(*args)
+
+    def terminate(self, terminate: Callable[..., None], *args: Any) -> None:
+        terminate(*args)
+        del self.list.adapter
+
+
+class PoolAdapter(ThreadPoolAdapter, Adapter):
+    starts_at_once = True
+
+    def __init__(self, pool: Any) -> None:
+        self.tasks, self.results = pool._inqueue, pool._outqueue
+        self.method = pool._ctx.get_start_method()
+        self.has_initializer = pool._initializer is not None
+        self.recycles = bool(pool._maxtasksperchild)
+        self.supervisor = Supervisor(self, pool._processes)
+        super().__init__(pool, self.supervisor.growth)
+
+    def workers(self) -> list[Any]:
+        return list(self.list)
+
+    def maintain(self, reap: Callable[[Any], bool], fill: Callable[[], None]) -> None:
+        supervisor, before = self.supervisor, self.workers()
+        if reap(self.list):
+            exited = [it for it in before if it not in self.list]
+            while None in list(map(supervisor.is_replaced, exited)):
+                sleep(RELAY_SECONDS)
+                supervisor.check_workers()
+        if supervisor.error:
+            raise supervisor.error
+        supervisor.check_growth(self.finished, self.submitted - self.finished)
+        supervisor.grow(fill)
+
+    def handle_workers(self, handle: Callable[..., None], *args: Any) -> None:
+        supervisor, (cls, cache, pending, *rest) = self.supervisor, args
+
+        def end_workers(sentinel: None) -> None:
+            supervisor.complete(lambda: cls._repopulate_pool_static(*rest[:10]))
+            pending.put(sentinel)
+
+        try:
+            handle(cls, cache, View(pending, put=end_workers), *rest)
+        except WorkerLostError:
+            fail_jobs(cache, supervisor.fail(0, ""))
+        finally:
+            supervisor.close()
+
+    def terminate(self, terminate: Callable[..., None], *args: Any) -> None:
+        supervisor, result_handler = self.supervisor, args[8]
+        supervisor.close()
+
+        def join_and_dismiss() -> None:
+            """A remote worker that survives SIGTERM may have been too late for its sentinel."""
+            del result_handler.join
+            result_handler.join()
+            while self.tasks._reader.poll():
+                self.tasks._reader.recv_bytes()
+            for _ in self.list:
+                self.tasks._writer.send(None)
+            self.tasks._rlock.release()
+
+        with suppress(WorkerLostError):  # No result is awaited any more.
+            if not supervisor.error:
+                result_handler.join = join_and_dismiss
+                terminate(*args)
+        vars(result_handler).pop("join", None)
+        supervisor.finish()
+        if not supervisor.error:  # The queues are freed with the pool.
+            del self.list.adapter, self.supervisor
+
+    def join(self, pool: Any, module: ModuleType) -> bool:
+        """Returns False if the pool's threads may never end."""
+        supervisor = self.supervisor
+        if pool._state == module.CLOSE:
+            pool._worker_handler.join()
+        with suppress(WorkerLostError):
+            while not supervisor.error:
+                running = [it.sentinel for it in self.list if it.is_alive()]
+                supervisor.check_workers()
+                if not running:
+                    break
+                module.wait(running)
+        supervisor.finish()
+        # Even if all results have arrived, a worker may have held output.
+        if supervisor.error and pool._state == module.CLOSE:
+            raise supervisor.error
+        return not supervisor.error
+
+
+def fail_jobs(cache: Any, error: WorkerLostError) -> None:
+    """Other threads may be initializing a job or storing a result, and must not undo this."""
+
+    class Items(deque):  # type: ignore[type-arg]
+        def popleft(self) -> object:
+            return super().popleft() if self else (False, error)
+
+    def constant(value: object) -> property:
+        return property(lambda _: value, lambda *_: None)
+
+    outcome = {"_success": constant(False), "_value": constant(error)}
+    cache.mos_error, unfinished = error, []
+    for job in cache.copy().values():
+        if hasattr(job, "_items"):
+            with job._cond:
+                job._items = Items(job._items)
+                job._cond.notify_all()
+        elif not job.ready():
+            job.__class__ = type(type(job).__name__, (type(job),), outcome)
+            unfinished.append(job)
+    try:
+        for job in unfinished:
+            if job._error_callback:
+                job._error_callback(error)
+    finally:
+        for job in unfinished:
+            job._event.set()
+
+
+def create(pool: Any, init: Callable[[], None]) -> None:
+    def populate() -> None:
+        """The pool has its queues by now, but no thread."""
+        del pool._repopulate_pool
+        if hasattr(pool._inqueue, "_reader"):
+            supervisor = PoolAdapter(pool).supervisor
+            try:
+                pool._repopulate_pool()
+            except BaseException:
+                supervisor.finish()
+                raise
+            supervisor.resume()
+            return
+        if isinstance(pool._processes, DefaultSize):
+            ThreadPoolAdapter(pool, ThreadGrowth(pool._processes))
+        pool._repopulate_pool()
+
+    pool._repopulate_pool = populate
+    init()
+
+
+def adapter_of(workers: object) -> Any:
+    return getattr(workers, "adapter", None)
+
+
+def install(module: ModuleType) -> None:
+    require_common(module.__name__.split(".")[0])
+    require(module, INTERNALS)
+    cls = module.Pool
+    start_workers, maintain, wait = (
+        cls._repopulate_pool_static,
+        cls._maintain_pool,
+        cls._wait_for_updates,
+    )
+    handle, terminate = cls._handle_workers.__func__, cls._terminate_pool.__func__
+    drain, join, map_async = cls._help_stuff_finish, cls.join, cls._map_async
+
+    def start_allowed(
+        ctx: object, process: object, size: int, workers: Any, *rest: object
+    ) -> None:
+        adapter = adapter_of(workers)
+        while len(workers) < (adapter.growth.allowed if adapter else size):
+            start_workers(ctx, process, len(workers) + 1, workers, *rest)
+
+    def maintain_with_adapter(*args: Any) -> None:
+        if adapter := adapter_of(args[3]):
+            adapter.maintain(cls._join_exited_workers, lambda: start_allowed(*args))
+        else:
+            maintain(*args)
+
+    def wait_for_growth(
+        sentinels: object, notifier: Any, timeout: object = None
+    ) -> None:
+        growth = vars(notifier).get("_mos_growth")
+        wait(sentinels, notifier, growth.timeout if growth else timeout)
+
+    def handle_with_adapter(*args: Any) -> None:
+        adapter = adapter_of(args[6])
+        adapter.handle_workers(handle, *args) if adapter else handle(*args)
+
+    def terminate_with_adapter(*args: Any) -> None:
+        adapter = adapter_of(args[4])
+        adapter.terminate(terminate, *args) if adapter else terminate(*args)
+
+    def drain_unless_lost(tasks: Any, *args: object) -> None:
+        if supervisor := getattr(tasks, "_mos_supervisor", None):
+            while not tasks._rlock.acquire(True, RECHECK_SECONDS):
+                supervisor.check_workers()
+            tasks._rlock.release()
+        drain(tasks, *args)
+
+    @functools.wraps(join)
+    def join_unless_lost(self: Any) -> None:
+        adapter = adapter_of(self._pool)
+        is_watched = isinstance(adapter, PoolAdapter) and self._state != module.RUN
+        if not is_watched or adapter.join(self, module):
+            join(self)
+
+    def map_for_full_size(
+        self: Any,
+        func: object,
+        items: Any,
+        mapper: object,
+        chunksize: int | None = None,
+        *args: object,
+        **kwargs: object,
+    ) -> object:
+        """Pool would divide the input by the number of workers that it has started."""
+        if chunksize is None and adapter_of(self._pool) and self._state == module.RUN:
+            items = items if hasattr(items, "__len__") else list(items)
+            chunksize = -(-len(items) // (4 * self._processes))
+        return map_async(self, func, items, mapper, chunksize, *args, **kwargs)
+
+    def add_job(cache: Any, key: object, job: object) -> None:
+        # In this order, a new job is either refused or seen by the thread that fails the jobs.
+        dict.__setitem__(cache, key, job)
+        if cache.mos_error:
+            raise cache.mos_error
+
+    module._PoolCache.mos_error, module._PoolCache.__setitem__ = None, add_job
+    cls._repopulate_pool_static = staticmethod(start_allowed)
+    cls._maintain_pool = staticmethod(maintain_with_adapter)
+    cls._wait_for_updates = staticmethod(wait_for_growth)
+    cls._help_stuff_finish = staticmethod(drain_unless_lost)
+    cls._handle_workers = classmethod(handle_with_adapter)
+    cls._terminate_pool = classmethod(terminate_with_adapter)
+    cls.join, cls._map_async = join_unless_lost, map_for_full_size

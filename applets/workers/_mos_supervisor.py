@@ -1,0 +1,280 @@
+"""Starts the workers of a process pool, and decides what follows when one is lost.
+
+The pool itself replaces a worker, so the new one has its own name and identity. The relay gives it the
+lost task. See docs/internals/tasks.md.
+"""
+
+from __future__ import annotations
+
+import _thread
+import os
+from collections import deque
+from contextlib import suppress
+from signal import SIGKILL
+from time import sleep
+
+import _mos_growth as growth
+import _mos_warden as warden
+from _mos_adapter import Adapter, has_green_threads
+from _mos_process import hook, starting
+from _mos_relay import Relay, Worker
+from _mos_snapshot import Snapshot
+from _mos_tasks import Policy, is_supported
+from _mos_template import Template
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+    Start = Callable[[Any], object]
+
+MAX_LOSSES, MAX_IDLE_LOSSES = 3, 10
+EXIT_SECONDS = 2
+REMEDY = "see --retry-tasks in mosrun(1)"
+
+
+class WorkerLostError(RuntimeError):
+    pass
+
+
+class Supervisor:
+    def __init__(self, pool: Adapter, size: int) -> None:
+        self.pool, self.lock = pool, _thread.RLock()
+        self.growth = growth.of_processes(size)
+        repeats = hook.repeats_tasks and is_supported(pool)
+        self.policy = Policy(pool) if repeats else None
+        self.relay: Relay | None = None
+        # Held by the thread of the last relay.
+        self.thread = _thread.allocate_lock()
+        # How many of its first workers the pool has started. Those after resume() are late.
+        self.started, self.is_running = 0, False
+        # Gives a late worker what the first ones have inherited.
+        self.origin: Template | Snapshot | None = None
+        # The workers whose replacements would need it, and the lost ones that have none yet.
+        self.heirs: set[Worker] = set()
+        self.vacancies: deque[Worker] = deque()
+        self.error: WorkerLostError | None = None
+        self.is_closed = False
+        pool.tasks._mos_supervisor = self
+
+    def start(self, process: Any, start: Start) -> None:
+        with self.lock:
+            if self.error:
+                raise self.error
+            lost = self.vacancies[0] if self.vacancies else None
+            try:
+                self.launch(process, start, lost)
+            except Exception as error:
+                if lost:
+                    raise self.give_up(lost, f"no new worker can be started: {error}")
+                raise
+            if lost:
+                self.heirs.discard(self.vacancies.popleft())
+            if self.is_running:
+                self.resume()
+
+    def launch(self, process: Any, start: Start, lost: Worker | None) -> None:
+        is_first = not lost and self.started < self.growth.allowed
+        inherits = self.pool.starts_at_once and (is_first or lost in self.heirs)
+        if inherits and not self.started and not self.is_running:
+            self.make_origin(process)
+        if self.policy:
+            process._mos_policy, process._mos_is_replacement = self.policy, bool(lost)
+        worker = self.connect(process, lost)
+        try:
+            if self.origin and inherits:
+                self.origin.start(process, start, self.is_running)
+            elif inherits and lost:
+                raise OSError("it might inherit other data")
+            else:
+                start(process)
+        finally:
+            if worker:
+                vars(process).pop("_mos_channel").close()
+        self.started += is_first
+        if worker and self.relay:
+            worker.pid, process._mos_worker = process.pid, worker
+            if inherits and not self.pool.recycles:
+                self.heirs.add(worker)
+            self.relay.add(worker)
+
+    def make_origin(self, process: Any) -> None:
+        if self.growth.is_limited() or self.policy and not self.pool.recycles:
+            with suppress(Exception):
+                if self.pool.method != "fork":
+                    self.origin = Snapshot(process, self.pool.method)
+                elif not has_green_threads():
+                    self.origin = Template()
+            if not self.origin or not self.origin.can_wait:
+                self.growth.allowed = self.growth.size
+
+    def connect(self, process: Any, lost: Worker | None) -> Worker | None:
+        """Returns None for an ordinary worker, which uses the pool's queues."""
+        if not self.policy:
+            return None
+        try:
+            # Even an ordinary worker takes two fds, and the program needs some.
+            lowest_free = os.dup(self.pool.tasks._reader.fileno())
+            os.close(lowest_free)
+            needed = 2 * max(self.growth.size - self.started - 1, 0)
+            if not lost and lowest_free + needed > os.sysconf("SC_OPEN_MAX") * 3 // 4:
+                return None
+            self.relay = self.relay or Relay(self, self.policy)
+            worker = Worker(process, lost)
+        except OSError:
+            if lost:
+                raise
+            return None
+        starting.data["mos_is_watched"] = True
+        return worker
+
+    def resume(self) -> None:
+        """Call once the first workers have been forked, which is safer without a thread."""
+        with self.lock:
+            self.is_running = True
+            if self.relay:
+                self.thread = self.relay.start()
+            self.release_origin()
+
+    def grow(self, fill: Callable[[], object]) -> None:
+        """fill() starts the workers that are allowed by now."""
+        try:
+            fill()
+        except WorkerLostError:
+            raise
+        except (OSError, RuntimeError) as error:
+            if self.started >= self.growth.allowed:
+                raise
+            warden.tell_user(
+                f"a pool of process {os.getpid()} cannot start all of its workers: {error}"
+            )
+            self.growth.size = self.growth.allowed = self.started
+            self.resume()
+
+    def check_growth(self, finished: int, unfinished: int) -> None:
+        if not self.growth.is_limited():
+            self.growth.timeout = None
+            return
+        has_backlog = unfinished > self.growth.allowed
+        # The program may wait for all initializers, or for all to close a pipe.
+        if self.pool.has_initializer and not has_backlog:
+            has_backlog = not finished
+            if finished and isinstance(self.origin, Template):
+                has_backlog = self.origin.has_more_files(self.pool)
+        self.growth.check(finished, has_backlog)
+
+    def complete(self, fill: Callable[[], object]) -> None:
+        """Call before an orderly end. Natively, each worker has run its startup code by then."""
+        if self.pool.has_initializer or self.pool.method in ("spawn", "forkserver"):
+            while self.growth.is_limited():
+                self.growth.check(0, True)
+                sleep(0.05)
+            if not self.is_closed:
+                self.grow(fill)
+
+    def release_origin(self) -> None:
+        is_needed = self.heirs or self.started < self.growth.size
+        if self.origin and self.is_running and (self.is_closed or not is_needed):
+            origin, self.origin = self.origin, None
+            origin.release()
+
+    def close_unused_files(self) -> bool:
+        """Returns whether there is a template, which may have to close more later."""
+        with self.lock:
+            if isinstance(self.origin, Template) and self.started >= self.growth.size:
+                self.origin.keep_files_of([it.pid for it in self.heirs])
+            return isinstance(self.origin, Template)
+
+    def on_exit(self, worker: Worker) -> bool:
+        """The relay has read its last message. Returns whether it is to be replaced."""
+        with self.lock:
+            if not warden.about_worker(worker.pid):
+                return False
+            if self.is_closed:  # Nothing is missing.
+                worker.task = None
+                return True
+            task, worker.idle_losses = worker.task, worker.idle_losses + 1
+            if task:
+                task.losses, worker.idle_losses = task.losses + 1, 0
+            if task and task.losses >= MAX_LOSSES:
+                why = f"its task was lost {MAX_LOSSES} times"
+            elif worker.idle_losses >= MAX_IDLE_LOSSES:
+                why = f"{MAX_IDLE_LOSSES} workers in a row were lost without a task"
+            elif task and task.data is None and not task.file:
+                why = "its task could not be stored in $TMPDIR or /var/tmp"
+            else:
+                self.vacancies.append(worker)
+                return True
+            self.give_up(worker, why)
+            return False
+
+    def on_release(self, worker: Worker) -> None:
+        """The worker has ended, or uses the pool's queues from now on."""
+        with self.lock:
+            self.heirs.discard(worker)
+            self.release_origin()
+
+    def is_replaced(self, process: Any) -> bool | None:
+        """For a worker that has exited. Returns None if the relay has yet to read its last message.
+
+        Raises WorkerLostError if the pool cannot continue. A worker that ends in any other way than by a
+        loss is left to its pool.
+        """
+        worker = vars(process).get("_mos_worker")
+        verdict: bool | None = worker.is_replaced if worker else False
+        is_lost = process.exitcode == -SIGKILL and warden.was_lost(process.pid)
+        with self.lock:
+            if verdict is None and worker and self.relay:
+                worker.hang_up()
+                if self.is_closed:
+                    verdict = warden.about_worker(process.pid)
+                elif self.relay.is_blocked and not is_lost:
+                    verdict = (
+                        False  # It may have died with the lock that the relay needs.
+                    )
+            if is_lost and verdict is False:
+                self.fail(process.pid, REMEDY)
+        if self.error:
+            raise self.error
+        return verdict
+
+    def check_workers(self) -> None:
+        for process in self.pool.workers():
+            if process.exitcode is not None:
+                self.is_replaced(process)
+
+    def give_up(self, worker: Worker, why: str) -> WorkerLostError:
+        warden.tell_user(f"process {worker.pid} is not replaced: {why}")
+        return self.fail(worker.pid, why)
+
+    def fail(self, pid: int, why: str) -> WorkerLostError:
+        """A lost worker may have held a lock or sent half a message, so the others cannot continue."""
+        message = f"mos lost process {pid}, a worker of this pool, on a remote node"
+        with self.lock:
+            self.error = self.error or WorkerLostError(f"{message}; {why}")
+            for process in self.pool.workers():
+                if process.exitcode is None:
+                    with suppress(ProcessLookupError):
+                        os.kill(process.pid, SIGKILL)
+            self.close()
+            return self.error
+
+    def close(self) -> None:
+        """The pool starts no more workers, and may not read more results."""
+        with self.lock:
+            self.is_closed = self.is_running = True
+            self.vacancies.clear()
+            self.growth.close()
+            self.release_origin()
+
+    def finish(self) -> None:
+        """Call when the workers have ended. Afterwards the pool has no thread or fd of the hook."""
+        self.close()
+        self.resume()
+        vars(self.pool.tasks).pop("_mos_supervisor", None)
+        with self.lock:
+            if self.relay:
+                self.relay.hang_up()
+        if self.thread.acquire(True, EXIT_SECONDS):
+            self.thread.release()
