@@ -40,11 +40,11 @@ class Adapter:
         raise NotImplementedError
 
     def on_task_taken(self) -> None:
-        """The relay has read a task from the queue, and still holds its lock."""
+        """The broker has read a task from the queue, and still holds its lock."""
 
 
 def has_green_threads() -> bool:
-    """The relay and the template block in syscalls. eventlet removes poll()."""
+    """The broker and the template block in syscalls. eventlet removes poll()."""
     libraries = {"eventlet", "gevent.monkey"} & sys.modules.keys()
     return bool(libraries) or not hasattr(select, "poll")
 

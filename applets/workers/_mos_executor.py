@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from types import ModuleType
     from typing import Any
 
-RECHECK_SECONDS, RELAY_SECONDS = 1, 0.001
+RECHECK_SECONDS, BROKER_SECONDS = 1, 0.001
 HEADER_BYTES = 4
 FIELDS = """_adjust_process_count _call_queue _initializer _max_workers _pending_work_items _processes
     _result_queue"""
@@ -121,7 +121,7 @@ class ExecutorAdapter(Adapter):
                 return ready
             for process in compress(exited, verdicts):
                 self.replace(process)
-            ready = wait([results], RELAY_SECONDS)
+            ready = wait([results], BROKER_SECONDS)
         self.finished += results in ready
         if supervisor.error:
             raise supervisor.error

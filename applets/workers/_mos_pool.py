@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from types import ModuleType
     from typing import Any
 
-RECHECK_SECONDS, RELAY_SECONDS = 1, 0.001
+RECHECK_SECONDS, BROKER_SECONDS = 1, 0.001
 INTERNALS = {
     "Pool": """_cache _change_notifier _ctx _initializer _inqueue _maxtasksperchild _outqueue _pool
         _processes _quick_get _quick_put _repopulate_pool _state _worker_handler CLOSE RUN""",
@@ -112,7 +112,7 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
         if reap(self.list):
             exited = [it for it in before if it not in self.list]
             while None in list(map(supervisor.is_replaced, exited)):
-                sleep(RELAY_SECONDS)
+                sleep(BROKER_SECONDS)
                 supervisor.check_workers()
         if supervisor.error:
             raise supervisor.error

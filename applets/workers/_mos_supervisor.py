@@ -1,6 +1,6 @@
 """Starts the workers of a process pool, and decides what follows when one is lost.
 
-The pool itself replaces a worker, so the new one has its own name and identity. The relay gives it the
+The pool itself replaces a worker, so the new one has its own name and identity. The broker gives it the
 lost task. See docs/internals/tasks.md.
 """
 
@@ -17,7 +17,7 @@ import _mos_growth as growth
 import _mos_warden as warden
 from _mos_adapter import Adapter, has_green_threads
 from _mos_process import hook, starting
-from _mos_relay import Relay, Worker
+from _mos_broker import Broker, Worker
 from _mos_snapshot import Snapshot
 from _mos_tasks import Policy, is_supported
 from _mos_template import Template
@@ -44,8 +44,8 @@ class Supervisor:
         self.growth = growth.of_processes(size)
         repeats = hook.repeats_tasks and is_supported(pool)
         self.policy = Policy(pool) if repeats else None
-        self.relay: Relay | None = None
-        # Held by the thread of the last relay.
+        self.broker: Broker | None = None
+        # Held by the thread of the last broker.
         self.thread = _thread.allocate_lock()
         # How many of its first workers the pool has started. Those after resume() are late.
         self.started, self.is_running = 0, False
@@ -93,11 +93,11 @@ class Supervisor:
             if worker:
                 vars(process).pop("_mos_channel").close()
         self.started += is_first
-        if worker and self.relay:
+        if worker and self.broker:
             worker.pid, process._mos_worker = process.pid, worker
             if inherits and not self.pool.recycles:
                 self.heirs.add(worker)
-            self.relay.add(worker)
+            self.broker.add(worker)
 
     def make_origin(self, process: Any) -> None:
         if self.growth.is_limited() or self.policy and not self.pool.recycles:
@@ -120,7 +120,7 @@ class Supervisor:
             needed = 2 * max(self.growth.size - self.started - 1, 0)
             if not lost and lowest_free + needed > os.sysconf("SC_OPEN_MAX") * 3 // 4:
                 return None
-            self.relay = self.relay or Relay(self, self.policy)
+            self.broker = self.broker or Broker(self, self.policy)
             worker = Worker(process, lost)
         except OSError:
             if lost:
@@ -133,8 +133,8 @@ class Supervisor:
         """Call once the first workers have been forked, which is safer without a thread."""
         with self.lock:
             self.is_running = True
-            if self.relay:
-                self.thread = self.relay.start()
+            if self.broker:
+                self.thread = self.broker.start()
             self.release_origin()
 
     def grow(self, fill: Callable[[], object]) -> None:
@@ -187,7 +187,7 @@ class Supervisor:
             return isinstance(self.origin, Template)
 
     def on_exit(self, worker: Worker) -> bool:
-        """The relay has read its last message. Returns whether it is to be replaced."""
+        """The broker has read its last message. Returns whether it is to be replaced."""
         with self.lock:
             if not warden.about_worker(worker.pid):
                 return False
@@ -216,7 +216,7 @@ class Supervisor:
             self.release_origin()
 
     def is_replaced(self, process: Any) -> bool | None:
-        """For a worker that has exited. Returns None if the relay has yet to read its last message.
+        """For a worker that has exited. Returns None if the broker has yet to read its last message.
 
         Raises WorkerLostError if the pool cannot continue. A worker that ends in any other way than by a
         loss is left to its pool.
@@ -225,13 +225,13 @@ class Supervisor:
         verdict: bool | None = worker.is_replaced if worker else False
         is_lost = process.exitcode == -SIGKILL and warden.was_lost(process.pid)
         with self.lock:
-            if verdict is None and worker and self.relay:
+            if verdict is None and worker and self.broker:
                 worker.hang_up()
                 if self.is_closed:
                     verdict = warden.about_worker(process.pid)
-                elif self.relay.is_blocked and not is_lost:
+                elif self.broker.is_blocked and not is_lost:
                     verdict = (
-                        False  # It may have died with the lock that the relay needs.
+                        False  # It may have died with the lock that the broker needs.
                     )
             if is_lost and verdict is False:
                 self.fail(process.pid, REMEDY)
@@ -274,7 +274,7 @@ class Supervisor:
         self.resume()
         vars(self.pool.tasks).pop("_mos_supervisor", None)
         with self.lock:
-            if self.relay:
-                self.relay.hang_up()
+            if self.broker:
+                self.broker.hang_up()
         if self.thread.acquire(True, EXIT_SECONDS):
             self.thread.release()

@@ -1,4 +1,4 @@
-"""The side of a replaceable worker: gets tasks from the relay, and returns their results."""
+"""The side of a replaceable worker: gets tasks from the broker, and returns their results."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ class Client:
         self.task: object = None
         # A result and its pickle.
         self.unsent: tuple[object, bytes] | None = None
-        # The read of an answer that the relay owes.
+        # The read of an answer that the broker owes.
         self.next_read: Any = None
         self.fd = self.channel.fileno()
         os.set_inheritable(self.fd, False)
@@ -203,7 +203,7 @@ class Client:
                 if not self.is_replacement:
                     self.leave()
                     return self.get(**kwargs)
-                # The relay may have no other worker for the lost task.
+                # The broker may have no other worker for the lost task.
                 self.is_replaceable, self.is_last_task = False, True
             if not self.next_read:
                 self.begin()
@@ -248,7 +248,7 @@ class Client:
 
 
 def runner(process: Any) -> Callable[..., object]:
-    """Returns the worker's main function, changed to use the relay."""
+    """Returns the worker's main function, changed to use the broker."""
     target = process._target
 
     def run(tasks: object, results: object, *args: object) -> None:

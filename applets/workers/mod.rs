@@ -194,6 +194,7 @@ pub fn export_python_hook() -> io::Result<()> {
     let modules = files![
         "sitecustomize.py",
         "_mos_adapter.py",
+        "_mos_broker.py",
         "_mos_counts.py",
         "_mos_effects.py",
         "_mos_executor.py",
@@ -202,7 +203,6 @@ pub fn export_python_hook() -> io::Result<()> {
         "_mos_messages.py",
         "_mos_pool.py",
         "_mos_process.py",
-        "_mos_relay.py",
         "_mos_sizes.py",
         "_mos_snapshot.py",
         "_mos_supervisor.py",

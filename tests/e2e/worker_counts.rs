@@ -48,6 +48,11 @@ fn python_pools_in_a_worker_start_their_workers_on_demand() {
 }
 
 #[test]
+fn python_pools_in_a_worker_run_all_initializers() {
+    grow("", "initializers");
+}
+
+#[test]
 fn python_pools_reach_their_explicit_size_but_not_all_at_once() {
     grow("", "explicit_sizes");
 }

@@ -81,6 +81,31 @@ def default_sizes():
             outer.submit(late_workers, method).result()
 
 
+def report_and_close(fd):
+    os.write(fd, b".")
+    os.close(fd)
+
+
+def all_initializers(waits_for_end):
+    """The program may count them once the pool has ended, or once they have closed its pipe."""
+    for make in FORK.Pool, lambda *args: ProcessPoolExecutor(None, FORK, *args[1:]):
+        reader, writer = os.pipe()
+        with make(None, report_and_close, [writer]) as pool, open(reader) as reports:
+            assert list(pool.map(abs, [-1])) == [1]
+            os.close(writer)
+            if not waits_for_end and hasattr(pool, "close"):
+                pool.close()
+                pool.join()
+            elif not waits_for_end:
+                pool.shutdown()
+            assert reports.read() == "." * N
+
+
+def initializers():
+    with ProcessPoolExecutor(1, FORK) as outer:
+        list(outer.map(all_initializers, [False, True]))
+
+
 def inner_pool(size):
     """All inner pools exist at the same time, and each needs all of its workers."""
     all_pools = barrier

@@ -1,7 +1,7 @@
 """Passes tasks and results between a pool's queues and its replaceable workers.
 
 Each worker has a socket of its own, so a lost one holds no lock and leaves no partial message in a queue.
-The relay is a thread that keeps each task until its result is complete.
+The broker is a thread that keeps each task until its result is complete.
 """
 
 from __future__ import annotations
@@ -45,16 +45,16 @@ class Worker:
         self.task: Kept | None = None
         self.idle_losses: int = lost.idle_losses if lost else 0
         self.owes_repeat, self.has_started = bool(lost), False
-        # None while it uses the relay.
+        # None while it uses the broker.
         self.is_replaced: bool | None = None
 
     def hang_up(self) -> None:
-        """Another process may have a copy of its end. The relay still reads what has been sent."""
+        """Another process may have a copy of its end. The broker still reads what has been sent."""
         with suppress(OSError):
             self.socket.shutdown(2)
 
 
-class Relay:
+class Broker:
     """Other threads call add(), start() and hang_up(), with the supervisor's lock. It ends when it has no workers."""
 
     def __init__(self, supervisor: Supervisor, policy: protocol.Policy) -> None:
@@ -128,7 +128,7 @@ class Relay:
 
     def close(self) -> None:
         with self.supervisor.lock:
-            self.supervisor.relay = None
+            self.supervisor.broker = None
             for worker in list(self.workers.values()):
                 self.disconnect(worker, False)
             for file in self.files:

@@ -1,0 +1,130 @@
+"""replaced.py CASE loses the only worker of a pool on node 2, under mosrun --retry-tasks."""
+
+import multiprocessing
+import os
+import signal
+import subprocess
+import sys
+import time
+from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
+
+FORK, SPAWN = map(multiprocessing.get_context, ["fork", "spawn"])
+settings = None
+
+
+def kill_guest():
+    listing = subprocess.check_output(["mosnative", "mos", "at", "2", "mosps"])
+    os.kill(int(listing.splitlines()[1].split()[0]), signal.SIGKILL)
+
+
+def migrate():
+    os.open("/proc/self/migrate", os.O_WRONLY | os.O_CREAT, 2)
+
+
+def lose_once():
+    """Returns in the replacement."""
+    if not os.path.exists("waiting"):
+        migrate()
+        os.mkdir("waiting")
+        signal.pause()
+
+
+def after_loss(get):
+    while not os.path.exists("waiting"):
+        time.sleep(0.02)
+    kill_guest()
+    result = get()
+    os.rmdir("waiting")
+    return result
+
+
+def describe(is_lost):
+    if is_lost:
+        lose_once()
+    process = multiprocessing.current_process()
+    return process.name, process._identity, process.pid, os.getppid()
+
+
+def check_identity(submit):
+    first, second = submit(False)(), after_loss(submit(True))
+    assert all(a != b for a, b in zip(first[:3], second)), (first, second)
+    assert first[3] == second[3] == os.getpid()
+    (child,) = multiprocessing.active_children()
+    assert (child.name, child.pid) == (second[0], second[2])
+
+
+def identities():
+    for context, tasks in (FORK, None), (FORK, 9), (SPAWN, None):
+        with context.Pool(1, maxtasksperchild=tasks) as pool:
+            check_identity(lambda it: pool.apply_async(describe, [it]).get)
+    for context in FORK, SPAWN:
+        with ProcessPoolExecutor(1, context) as executor:
+            check_identity(lambda it: executor.submit(describe, it).result)
+
+
+def loky_identity():
+    from joblib.externals import loky
+
+    with loky.ProcessPoolExecutor(1) as executor:
+        check_identity(lambda it: executor.submit(describe, it).result)
+
+
+def keep(value):
+    global settings
+    settings = value
+
+
+def state():
+    lose_once()
+    return settings["phase"], os.environ["PHASE"], os.getcwd()
+
+
+def first_state():
+    """The large argument is kept in a file."""
+    for method in multiprocessing.get_all_start_methods():
+        os.environ["PHASE"] = "before"
+        value = {"phase": "before", "data": bytes(2 << 20)}
+        with multiprocessing.get_context(method).Pool(1, keep, [value]) as pool:
+            value["phase"] = os.environ["PHASE"] = "after"
+            result = after_loss(pool.apply_async(state).get)
+        assert result == ("before", "before", os.getcwd()), (method, result)
+
+
+def write(fd):
+    lose_once()
+    os.write(fd, b"data")
+
+
+def inherited_pipe():
+    """Only the lost worker had it."""
+    reader, writer = os.pipe()
+    with FORK.Pool(1) as pool:
+        os.close(writer)
+        after_loss(pool.apply_async(write, [writer]).get)
+        assert os.read(reader, 9) == b"data"
+    assert os.read(reader, 9) == b""
+
+
+def hold_output():
+    global settings
+    settings = open("log", "w")  # noqa: SIM115
+    migrate()
+
+
+def loss_after_last_result():
+    with ProcessPoolExecutor(1, SPAWN) as executor:
+        executor.submit(hold_output).result()
+        kill_guest()
+        while multiprocessing.active_children():
+            time.sleep(0.02)
+        try:
+            executor.shutdown()
+        except BrokenExecutor as error:
+            assert "mos lost process" in str(error)
+        else:
+            raise AssertionError("its output is missing")
+
+
+if __name__ == "__main__":
+    globals()[sys.argv[1]]()
+    print("ok")

@@ -1,0 +1,132 @@
+"""unseen.py CASE checks that a program behaves as without the hook. It also passes natively."""
+
+import contextlib
+import fcntl
+import multiprocessing
+import os
+import signal
+import sys
+import tempfile
+import time
+from concurrent.futures import ProcessPoolExecutor
+
+FORK = multiprocessing.get_context("fork")
+
+
+def children():
+    found = set()
+    for thread in os.listdir("/proc/self/task"):
+        path = f"/proc/self/task/{thread}/children"
+        with contextlib.suppress(OSError), open(path) as file:
+            found.update(map(int, file.read().split()))
+    return found
+
+
+def no_extra_child():
+    signals, (reader, writer) = [], os.pipe()
+    signal.signal(signal.SIGCHLD, lambda *_: signals.append(1))
+    os.register_at_fork(after_in_child=lambda: os.write(writer, b"."))
+    for make in FORK.Pool, lambda size: ProcessPoolExecutor(size, FORK):
+        signals.clear()
+        with make(3) as pool:
+            assert list(pool.map(abs, [-1])) == [1]
+            assert children() == {it.pid for it in multiprocessing.active_children()}
+            assert len(children()) == 3 and not signals
+            if hasattr(pool, "close"):
+                pool.close()
+                pool.join()
+        assert os.read(reader, 99) == b"..."
+
+
+def close_and_wait(fd):
+    os.close(fd)
+    barrier.wait()
+
+
+def closed_pipes():
+    """The reader sees the end of a pipe once each worker has closed it."""
+    global barrier
+    barrier = FORK.Barrier(3)
+    for in_task in False, True:
+        reader, writer = os.pipe()
+        initializer = None if in_task else close_and_wait
+        with FORK.Pool(3, initializer, [writer]) as pool:
+            os.close(writer)
+            if in_task:
+                pool.map(close_and_wait, [writer] * 3, 1)
+            assert os.read(reader, 1) == b""
+
+
+def released_lock():
+    with tempfile.NamedTemporaryFile() as name:
+        for _ in range(10):
+            with open(name.name) as file:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                with FORK.Pool(2) as pool:
+                    pool.apply(abs, [0])
+
+
+def no_fd_remains():
+    FORK.Lock()
+    before = os.listdir("/proc/self/fd")
+    for make in FORK.Pool, lambda size: ProcessPoolExecutor(size, FORK):
+        with make(2) as pool:
+            list(pool.map(abs, [0]))
+        del pool
+        assert len(os.listdir("/proc/self/fd")) == len(before)
+
+
+class Logger:
+    """Like many such classes, it writes a line for each flush."""
+
+    def write(self, text):
+        os.write(log.fileno(), text.encode())
+
+    def flush(self):
+        os.write(log.fileno(), b"flushed\n")
+
+
+def only_own_output():
+    global log
+    with tempfile.TemporaryFile() as log, tempfile.TemporaryFile() as output:
+        saved = os.dup(1)
+        os.dup2(output.fileno(), 1)
+        print("header")
+        with contextlib.redirect_stdout(Logger()):
+            pool = FORK.Pool(1, maxtasksperchild=9)
+            pool.map(abs, range(5), 1)
+            pool.close()
+            pool.join()
+        sys.stdout.flush()
+        os.dup2(saved, 1)
+        assert os.pread(output.fileno(), 99, 0) == b"header\n"
+        # Before the fork, and at the worker's exit.
+        assert os.pread(log.fileno(), 99, 0) == b"flushed\n" * 2
+
+
+def survives_sigterm():
+    """Natively, an idle worker takes its sentinel before terminate() can take the lock."""
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    with FORK.Pool(1) as pool:
+        (worker,) = multiprocessing.active_children()
+        while "MOS_WORKERS" not in os.environ and pool._inqueue._rlock.acquire(False):
+            pool._inqueue._rlock.release()
+            time.sleep(0.02)
+    assert worker.exitcode == 0
+
+
+def no_traced_file():
+    """Coverage tools ignore file names in angle brackets."""
+    files = set()
+    sys.settrace(lambda frame, *_: files.add(frame.f_code.co_filename))
+    with FORK.Pool(1) as pool:
+        pool.apply(os.cpu_count)
+    sys.settrace(None)
+    hook = os.environ.get("PYTHONPATH", "none").split(":")[0]
+    assert any("pool.py" in it for it in files)
+    assert not [it for it in files if it.startswith(hook)], files
+
+
+if __name__ == "__main__":
+    globals()[sys.argv[1]]()
+    print("ok")

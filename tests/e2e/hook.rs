@@ -1,0 +1,68 @@
+//! What a Python program can see of the hook. `tests/generated` combines such cases at random.
+
+use crate::support::{scripts, source};
+
+/// `passes COMMAND...` expects "ok" as the last line. Without a journal, no recovery point saves a worker.
+fn run(script: &str) {
+    let prelude = r#"
+        cd $MOSIX_ROOT
+        export XDG_CACHE_HOME=$PWD/cache FREEZE_DIR=$PWD/missing
+        unset PYTHONUNBUFFERED
+        python=$(python)
+        passes() { timeout 120 "$@" >out 2>said; [ "$(tail -n 1 out)" = ok ] || fail "$*: $(cat out said)"; }
+        with_joblib() { python=/usr/bin/python3; $python -c 'import joblib' || skip python3-joblib; }
+        unseen() {
+            for case; do
+                for command in '' 'mosrun --workers=3' 'mosrun --workers=3 --retry-tasks'; do
+                    passes $command $python $data/unseen.py $case
+                done
+            done
+        }
+        replaced() { for case; do passes mosrun --workers=2 -L -h --retry-tasks $python $data/replaced.py $case; done; }
+    "#;
+    scripts::playground(2, &format!("data={:?}{prelude}{script}", source("hook")));
+}
+
+#[test]
+fn a_pool_has_no_further_child_and_no_traced_code() {
+    run("unseen no_extra_child no_traced_file");
+}
+
+#[test]
+fn no_file_stays_open_that_the_workers_have_closed() {
+    run("unseen closed_pipes released_lock no_fd_remains");
+}
+
+#[test]
+fn a_worker_flushes_only_its_own_output() {
+    run("unseen only_own_output");
+}
+
+#[test]
+fn terminate_ends_a_worker_that_ignores_sigterm() {
+    run("unseen survives_sigterm");
+}
+
+#[test]
+fn a_replacement_is_a_new_worker() {
+    run("replaced identities; with_joblib; replaced loky_identity");
+}
+
+#[test]
+fn a_replacement_inherits_what_the_first_worker_did() {
+    run("replaced first_state inherited_pipe");
+}
+
+#[test]
+fn an_executor_reports_a_loss_after_the_last_result() {
+    run("replaced loss_after_last_result");
+}
+
+#[test]
+fn a_pool_with_other_internals_runs_unpatched_after_one_warning() {
+    run("
+        passes $python $data/renamed.py multiprocessing _quick_put _rlock _args _join_exited_workers
+        passes $python $data/renamed.py concurrent _call_queue _adjust_process_count
+        with_joblib; passes $python $data/renamed.py joblib _processes_management_lock
+    ");
+}
