@@ -15,7 +15,10 @@ if TYPE_CHECKING:
 # What the supervisor and its workers use, in the modules of multiprocessing.
 COMMON = {
     "connection": {"Connection": "_handle", "Connection._recv": "read"},
-    "process": {"BaseProcess": "_Popen _args _bootstrap _identity _name _target"},
+    "process": {
+        "BaseProcess": "_Popen _args _identity _name _parent_pid _start_method _target",
+        "BaseProcess._bootstrap": "(self parent_sentinel)",
+    },
     "queues": {
         "Queue": "_reader _rlock _sem",
         "SimpleQueue": "_reader _rlock _wlock _writer",
@@ -26,18 +29,19 @@ COMMON = {
 class Adapter:
     """It must not refer to its pool, which ends when the program drops it."""
 
-    # The pool's queues, and its start method.
+    # The pool's queues.
     tasks: Any
     results: Any
-    method: str
     has_initializer: bool
-    # It starts its workers together, so that the program may rely on what they inherit.
-    starts_at_once: bool
     # It replaces workers by itself, so that tasks cannot rely on their state.
     recycles: bool
 
     def workers(self) -> list[Any]:
         raise NotImplementedError
+
+    def starts_at_once(self, method: str) -> bool:
+        """Whether the program may rely on what its workers inherit."""
+        return True
 
     def on_task_taken(self) -> None:
         """The broker has read a task from the queue, and still holds its lock."""
@@ -50,9 +54,9 @@ def has_green_threads() -> bool:
 
 
 def sibling(process: object, name: str) -> Any:
-    """A module of multiprocessing, or of multiprocess if the process belongs to that."""
-    package = type(process).__mro__[-2].__module__.split(".")[0]
-    return import_module(f"{package}.{name}")
+    """A module such as ".spawn" of multiprocessing, or of multiprocess if the process belongs to that."""
+    base = next(it for it in type(process).__mro__ if it.__name__ == "BaseProcess")
+    return import_module(base.__module__.split(".")[0] + name)
 
 
 def code_of(function: Any) -> CodeType | None:

@@ -39,7 +39,7 @@ class Worker:
     def __init__(self, process: Any, lost: Worker | None) -> None:
         self.socket, far = socket_pair()
         self.socket.setblocking(False)
-        process._mos_channel = sibling(process, "connection").Connection(far.detach())
+        process._mos_channel = sibling(process, ".connection").Connection(far.detach())
         self.stream, self.events = Stream(self.socket.fileno()), select.EPOLLIN
         self.pid, self.is_exempt = 0, False
         self.task: Kept | None = None
@@ -121,7 +121,7 @@ class Broker:
 
     def close_if_unused(self) -> bool:
         with self.supervisor.lock:
-            is_unused = not self.workers and not self.supervisor.vacancies
+            is_unused = not self.workers and not self.supervisor.expects_workers()
             if is_unused:
                 self.close()
             return is_unused
@@ -156,7 +156,7 @@ class Broker:
         supervisor = self.supervisor
         if worker.is_exempt:
             warden.about_worker(worker.pid, warden.REVOKE)
-        is_last = not self.workers and not supervisor.vacancies
+        is_last = not self.workers and not supervisor.expects_workers()
         if (
             self.repeats
             and (worker.owes_repeat or is_last)

@@ -10,6 +10,7 @@ import functools
 import os
 from contextlib import nullcontext, suppress
 from itertools import compress
+from threading import RLock, current_thread
 
 import _mos_growth as growth
 from _mos_adapter import Adapter, require, require_common
@@ -29,7 +30,7 @@ FIELDS = """_adjust_process_count _call_queue _initializer _max_workers _pending
 
 
 class ExecutorAdapter(Adapter):
-    context = "_mp_context"
+    recycles = False
 
     def __init__(self, executor: Any, cls: type, adjust: Callable[[Any], None]) -> None:
         executor._mos_unreported = []
@@ -37,9 +38,10 @@ class ExecutorAdapter(Adapter):
         self.state, self.cls, self.adjust = dict(vars(executor)), cls, adjust
         self.tasks, self.results = executor._call_queue, executor._result_queue
         self.processes, self.pending = executor._processes, executor._pending_work_items
-        self.method = getattr(executor, self.context).get_start_method()
         self.has_initializer = executor._initializer is not None
-        self.starts_at_once, self.recycles = self.kind()
+        self.recycles |= bool(self.state.get("_max_tasks_per_child"))
+        # Held while it starts workers.
+        self.starting = RLock()
         self.supervisor, self.finished = Supervisor(self, executor._max_workers), 0
         self.size, self.has_failed_tasks = executor._max_workers, False
         reader, close = self.results._reader, self.tasks.close
@@ -53,8 +55,12 @@ class ExecutorAdapter(Adapter):
 
         self.tasks.close = close_with_supervisor
 
-    def kind(self) -> tuple[bool, bool]:
-        return self.method == "fork", bool(self.state.get("_max_tasks_per_child"))
+    def starts_at_once(self, method: str) -> bool:
+        return method == "fork"
+
+    def starts_all(self) -> bool:
+        """Natively, it starts spawned workers only for tasks."""
+        return self.starts_at_once(self.supervisor.method)
 
     def workers(self) -> list[Any]:
         return list(self.processes.values())
@@ -74,7 +80,7 @@ class ExecutorAdapter(Adapter):
 
     def start_allowed(self, executor: Any, start: Callable[[Any], None]) -> None:
         supervisor = self.supervisor
-        with supervisor.lock:
+        with self.starting:
             if self.size != executor._max_workers:  # loky has resized it.
                 self.size = executor._max_workers
                 supervisor.growth.close()
@@ -88,7 +94,7 @@ class ExecutorAdapter(Adapter):
                 supervisor.resume()
 
     def fill(self, size: int) -> None:
-        with self.lock(), self.supervisor.lock:
+        with self.lock(), self.starting:
             while len(self.processes) < size:
                 self.adjust(self.sized(size))
 
@@ -106,6 +112,8 @@ class ExecutorAdapter(Adapter):
     def wait(self, wait: Callable[..., list[Any]], objects: list[Any]) -> list[Any]:
         """The manager takes a ready wakeup pipe for no event, and an empty list for a broken pool."""
         supervisor, (results, wakeup) = self.supervisor, objects[:2]
+        # The manager gets a new dict when it cancels tasks.
+        self.pending = getattr(current_thread(), "pending_work_items", self.pending)
         allowed = supervisor.growth.allowed
         supervisor.check_growth(self.finished, len(self.pending))
         if allowed < supervisor.growth.allowed:
@@ -134,10 +142,8 @@ class ExecutorAdapter(Adapter):
         self.fill(size)
 
     def complete(self) -> None:
-        """The standard executor starts spawned workers only for tasks, even natively."""
         is_intact = self.processes and all(it.exitcode is None for it in self.workers())
-        starts_all = self.starts_at_once or isinstance(self, LokyAdapter)
-        if is_intact and starts_all and self.supervisor.growth.is_limited():
+        if is_intact and self.starts_all() and self.supervisor.growth.is_limited():
             self.supervisor.complete(self.fill_allowed)
 
     def finish(self) -> None:
@@ -151,10 +157,13 @@ class ExecutorAdapter(Adapter):
 
 
 class LokyAdapter(ExecutorAdapter):
-    context = "_context"
+    recycles = True
 
-    def kind(self) -> tuple[bool, bool]:
-        return False, True
+    def starts_at_once(self, method: str) -> bool:
+        return False
+
+    def starts_all(self) -> bool:
+        return True
 
     def lock(self) -> Any:
         return self.state["_processes_management_lock"]
@@ -173,7 +182,7 @@ def check_internals(module: ModuleType, kind: type[ExecutorAdapter]) -> None:
     require_common("multiprocessing")
     lock = " _processes_management_lock" if kind is LokyAdapter else ""
     needed = {
-        "ProcessPoolExecutor": f"{FIELDS} {kind.context}{lock}",
+        "ProcessPoolExecutor": FIELDS + lock,
         "_process_worker": "(call_queue result_queue)",
     }
     if hasattr(module, "_queue_management_worker"):  # Python 3.8

@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from types import ModuleType
     from typing import Any
 
-RECHECK_SECONDS, BROKER_SECONDS = 1, 0.001
+RECHECK_SECONDS, JOIN_SECONDS, BROKER_SECONDS = 1, 0.05, 0.001
 INTERNALS = {
-    "Pool": """_cache _change_notifier _ctx _initializer _inqueue _maxtasksperchild _outqueue _pool
+    "Pool": """_cache _change_notifier _initializer _inqueue _maxtasksperchild _outqueue _pool
         _processes _quick_get _quick_put _repopulate_pool _state _worker_handler CLOSE RUN""",
     "Pool._handle_workers": """(cls cache taskqueue ctx Process processes pool inqueue outqueue initializer
         initargs maxtasksperchild wrap_exception)""",
@@ -94,11 +94,8 @@ class ThreadPoolAdapter:
 
 
 class PoolAdapter(ThreadPoolAdapter, Adapter):
-    starts_at_once = True
-
     def __init__(self, pool: Any) -> None:
         self.tasks, self.results = pool._inqueue, pool._outqueue
-        self.method = pool._ctx.get_start_method()
         self.has_initializer = pool._initializer is not None
         self.recycles = bool(pool._maxtasksperchild)
         self.supervisor = Supervisor(self, pool._processes)
@@ -167,7 +164,8 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
                 supervisor.check_workers()
                 if not running:
                     break
-                module.wait(running)
+                # A worker's own children may keep its sentinel open.
+                module.wait(running, JOIN_SECONDS)
         supervisor.finish()
         # Even if all results have arrived, a worker may have held output.
         if supervisor.error and pool._state == module.CLOSE:

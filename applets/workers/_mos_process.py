@@ -64,6 +64,7 @@ def patch_process(cls: "Any") -> None:
         supervisor = getattr(queue, "_mos_supervisor", None)
         return supervisor.start(self, start) if supervisor else start(self)
 
+    @functools.wraps(bootstrap)
     def bootstrap_where_placed(self: "Any", *args: object, **kwargs: object) -> object:
         if hook.job_count and task_queue(self):
             os.environ["MOS_IN_WORKER"] = "1"

@@ -46,21 +46,21 @@ class Snapshot:
     DupFd = Fd
 
     def __init__(self, process: Any, method: str) -> None:
-        self.reduction = sibling(process, "reduction")
+        self.reduction = sibling(process, ".reduction")
         self.fds: list[int] = []
-        context = sibling(process, "context")
+        context = sibling(process, ".context")
         context.set_spawning_popen(self)
         try:
             data = self.reduction.ForkingPickler.dumps(process._args)
         finally:
             context.set_spawning_popen(None)
-        self.arguments = Kept(memoryview(data))
+        self.arguments = Kept(data if len(data) > MAX_KEPT else memoryview(bytes(data)))
         if len(data) > MAX_KEPT:
             self.arguments.move_to_file()
             if not self.arguments.file:
                 raise OSError("the disk is full")
         self.release = self.arguments.close
-        self.preparation = sibling(process, "spawn").get_preparation_data("")
+        self.preparation = sibling(process, ".spawn").get_preparation_data("")
         del self.preparation["name"]
         if method == "spawn":
             self.preparation["mos_environ"] = dict(os.environ)

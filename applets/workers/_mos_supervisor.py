@@ -15,9 +15,9 @@ from time import sleep
 
 import _mos_growth as growth
 import _mos_warden as warden
-from _mos_adapter import Adapter, has_green_threads
-from _mos_process import hook, starting
+from _mos_adapter import Adapter, has_green_threads, sibling
 from _mos_broker import Broker, Worker
+from _mos_process import hook, starting
 from _mos_snapshot import Snapshot
 from _mos_tasks import Policy, is_supported
 from _mos_template import Template
@@ -42,8 +42,9 @@ class Supervisor:
     def __init__(self, pool: Adapter, size: int) -> None:
         self.pool, self.lock = pool, _thread.RLock()
         self.growth = growth.of_processes(size)
-        repeats = hook.repeats_tasks and is_supported(pool)
-        self.policy = Policy(pool) if repeats else None
+        # Its first worker shows the start method, and whether workers can be replaced.
+        self.method = ""
+        self.policy: Policy | None = None
         self.broker: Broker | None = None
         # Held by the thread of the last broker.
         self.thread = _thread.allocate_lock()
@@ -55,36 +56,53 @@ class Supervisor:
         self.heirs: set[Worker] = set()
         self.vacancies: deque[Worker] = deque()
         self.error: WorkerLostError | None = None
-        self.is_closed = False
+        self.is_closed = self.is_starting = False
         pool.tasks._mos_supervisor = self
 
     def start(self, process: Any, start: Start) -> None:
+        """One thread at a time calls this. A spawn can take long, so it does not hold the lock."""
         with self.lock:
             if self.error:
                 raise self.error
+            if not self.method:
+                self.prepare(process)
             lost = self.vacancies[0] if self.vacancies else None
-            try:
-                self.launch(process, start, lost)
-            except Exception as error:
-                if lost:
-                    raise self.give_up(lost, f"no new worker can be started: {error}")
-                raise
+            self.is_starting = True
+        try:
+            self.launch(process, start, lost)
+        except Exception as error:
             if lost:
-                self.heirs.discard(self.vacancies.popleft())
+                raise self.give_up(lost, f"no new worker can be started: {error}")
+            raise
+        finally:
+            self.is_starting = False
             if self.is_running:
                 self.resume()
 
+    def prepare(self, process: Any) -> None:
+        pool = self.pool
+        self.method = process._start_method or sibling(process, "").get_start_method()
+        if hook.repeats_tasks and is_supported(pool):
+            self.policy = Policy(pool, self.method)
+        starts_late = self.growth.is_limited() or self.policy and not pool.recycles
+        if starts_late and pool.starts_at_once(self.method):
+            with suppress(Exception):
+                if self.method != "fork":
+                    self.origin = Snapshot(process, self.method)
+                elif not has_green_threads():
+                    self.origin = Template()
+            if not self.origin or not self.origin.can_wait:
+                self.growth.allowed = self.growth.size
+
     def launch(self, process: Any, start: Start, lost: Worker | None) -> None:
         is_first = not lost and self.started < self.growth.allowed
-        inherits = self.pool.starts_at_once and (is_first or lost in self.heirs)
-        if inherits and not self.started and not self.is_running:
-            self.make_origin(process)
-        if self.policy:
-            process._mos_policy, process._mos_is_replacement = self.policy, bool(lost)
-        worker = self.connect(process, lost)
+        inherits = is_first or lost in self.heirs
+        inherits &= self.pool.starts_at_once(self.method)
+        process._mos_policy, process._mos_is_replacement = self.policy, bool(lost)
+        worker, origin = self.connect(process, lost), self.origin
         try:
-            if self.origin and inherits:
-                self.origin.start(process, start, self.is_running)
+            if origin and inherits:
+                origin.start(process, start, self.is_running)
             elif inherits and lost:
                 raise OSError("it might inherit other data")
             else:
@@ -92,22 +110,15 @@ class Supervisor:
         finally:
             if worker:
                 vars(process).pop("_mos_channel").close()
-        self.started += is_first
-        if worker and self.broker:
-            worker.pid, process._mos_worker = process.pid, worker
-            if inherits and not self.pool.recycles:
-                self.heirs.add(worker)
-            self.broker.add(worker)
-
-    def make_origin(self, process: Any) -> None:
-        if self.growth.is_limited() or self.policy and not self.pool.recycles:
-            with suppress(Exception):
-                if self.pool.method != "fork":
-                    self.origin = Snapshot(process, self.pool.method)
-                elif not has_green_threads():
-                    self.origin = Template()
-            if not self.origin or not self.origin.can_wait:
-                self.growth.allowed = self.growth.size
+        with self.lock:
+            self.started += is_first
+            if lost and self.vacancies:
+                self.heirs.discard(self.vacancies.popleft())
+            if worker and self.broker:
+                worker.pid, process._mos_worker = process.pid, worker
+                if inherits and not self.pool.recycles:
+                    self.heirs.add(worker)
+                self.broker.add(worker)
 
     def connect(self, process: Any, lost: Worker | None) -> Worker | None:
         """Returns None for an ordinary worker, which uses the pool's queues."""
@@ -166,12 +177,15 @@ class Supervisor:
 
     def complete(self, fill: Callable[[], object]) -> None:
         """Call before an orderly end. Natively, each worker has run its startup code by then."""
-        if self.pool.has_initializer or self.pool.method in ("spawn", "forkserver"):
+        if self.pool.has_initializer or self.method in ("spawn", "forkserver"):
             while self.growth.is_limited():
                 self.growth.check(0, True)
                 sleep(0.05)
             if not self.is_closed:
                 self.grow(fill)
+
+    def expects_workers(self) -> bool:
+        return self.is_starting or bool(self.vacancies)
 
     def release_origin(self) -> None:
         is_needed = self.heirs or self.started < self.growth.size
@@ -182,9 +196,10 @@ class Supervisor:
     def close_unused_files(self) -> bool:
         """Returns whether there is a template, which may have to close more later."""
         with self.lock:
-            if isinstance(self.origin, Template) and self.started >= self.growth.size:
-                self.origin.keep_files_of([it.pid for it in self.heirs])
-            return isinstance(self.origin, Template)
+            origin, pids = self.origin, [it.pid for it in self.heirs]
+            if isinstance(origin, Template) and self.started >= self.growth.size:
+                origin.ask("close_unused_files", pids)
+            return isinstance(origin, Template)
 
     def on_exit(self, worker: Worker) -> bool:
         """The broker has read its last message. Returns whether it is to be replaced."""

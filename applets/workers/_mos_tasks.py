@@ -45,8 +45,8 @@ KNOWN_QUEUES = (
 class Policy:
     """How the workers of a pool are replaced."""
 
-    def __init__(self, pool: Adapter) -> None:
-        self.recycles, method = pool.recycles, pool.method
+    def __init__(self, pool: Adapter, method: str) -> None:
+        self.recycles = pool.recycles
         default = ANY_TASK if pool.recycles else FIRST_TASK
         self.scope = DESPITE_EFFECTS if effects.retries_all else default
         self.is_forked = method in ("fork", "forkserver")
@@ -79,8 +79,8 @@ class Client:
         self.tasks, self.results = tasks, results
         self.channel, self.policy = process._mos_channel, process._mos_policy
         self.is_replacement = process._mos_is_replacement
-        self.loads = sibling(process, "reduction").ForkingPickler.loads
-        self.util = sibling(process, "util")
+        self.loads = sibling(process, ".reduction").ForkingPickler.loads
+        self.util = sibling(process, ".util")
         self.is_exempt = self.policy.scope == DESPITE_EFFECTS
         self.is_fast = sys.modules["_mos_hook"].has_fast_queues()
         self.is_replaceable, self.has_started = True, False
@@ -193,24 +193,24 @@ class Client:
             self.send(HAS_RESULT | flags, unsent[1])
             self.task = None
 
-    def get(self, **kwargs: Any) -> object:
+    def get(self, *args: Any, **kwargs: Any) -> object:
         if self.channel.closed:
-            return self.tasks.get(**kwargs)
+            return self.tasks.get(*args, **kwargs)
         is_watched = bool(self.unsent)
         try:
             self.send_unsent(WANTS_TASK)
             if self.finish_startup():
                 if not self.is_replacement:
                     self.leave()
-                    return self.get(**kwargs)
+                    return self.get(*args, **kwargs)
                 # The broker may have no other worker for the lost task.
                 self.is_replaceable, self.is_last_task = False, True
             if not self.next_read:
                 self.begin()
-            message = self.receive(kwargs.get("timeout"))
+            message = self.receive(args[1] if args[1:] else kwargs.get("timeout"))
         except (EOFError, ConnectionError):
             self.close()
-            return self.get(**kwargs)
+            return self.get(*args, **kwargs)
         if not message:
             raise sys.modules["queue"].Empty
         self.began_at = monotonic()

@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 # The exit code of a worker whose template has been killed, as with a fork server.
 UNKNOWN_EXIT = 255
 MAX_MESSAGE = 1 << 16
+# It looks for workers that have exited this often.
+REAP_MS = 50
 # The workers of a pool differ only in these.
 OWN_ATTRIBUTES = "_identity", "_mos_is_replacement", "_name"
 
@@ -39,11 +41,21 @@ def send(socket: Socket, message: Any, fds: list[int] | None = None) -> None:
     socket.sendmsg([marshal.dumps(message)], rights, _socket.MSG_NOSIGNAL)
 
 
-def identity(path: str) -> tuple[int, ...] | None:
-    try:
-        return os.stat(path)[1:3]
-    except FileNotFoundError:
-        return None
+def open_files(pid: int | str) -> dict[int, tuple[int, ...]]:
+    """For each fd, its file and whether it reads or writes."""
+    files = {}
+    for fd in os.listdir(f"/proc/{pid}/fd"):
+        path = f"/proc/{pid}/fd/{fd}"
+        with suppress(FileNotFoundError):
+            files[int(fd)] = (*os.stat(path)[1:3], os.lstat(path).st_mode)
+    return files
+
+
+def may_be_awaited(fd: int) -> bool:
+    """Whether a program could wait until it is closed. Tasks often redirect the standard streams."""
+    with open(f"/proc/self/fdinfo/{fd}", "rb") as info:
+        is_plain = os.path.isfile(fd) or os.path.isdir(fd)
+        return fd > 2 and (not is_plain or b"\nlock:" in info.read())
 
 
 class Popen:
@@ -74,6 +86,9 @@ class Popen:
 
     def terminate(self) -> None:
         self.kill(signal.SIGTERM)
+
+    def interrupt(self) -> None:
+        self.kill(signal.SIGINT)
 
 
 class Template:
@@ -122,9 +137,6 @@ class Template:
         ends = pool.tasks._writer.fileno(), pool.results._reader.fileno()
         return bool(set(self.ask("unused_files", pids) or ()) - set(ends))
 
-    def keep_files_of(self, pids: list[int]) -> None:
-        self.ask("close_unused_files", pids)
-
     def release(self) -> None:
         """It closes all of the program's files now, and exits with its last worker."""
         self.far.close()
@@ -137,29 +149,25 @@ class Server:
     def __init__(self, socket: Socket, process: Any) -> None:
         self.socket, self.process = socket, process
         self.is_released = self.is_worker = False
-        # For the pipe that each worker holds: its pid, and the socket for its exit code.
-        self.workers: dict[int, tuple[int, Socket]] = {}
+        # For each worker's pid, the socket for its exit code.
+        self.workers: dict[int, Socket] = {}
         self.received: list[int] = []
         if channel := vars(process).pop("_mos_channel", None):
             channel.close()
-        fds = set(map(int, os.listdir("/proc/self/fd"))) - {socket.fileno()}
-        files = {fd: identity(f"/proc/self/fd/{fd}") for fd in fds}
-        self.files = {fd: it for fd, it in files.items() if it}
+        self.files = open_files("self")
+        del self.files[socket.fileno()]
 
     def serve(self) -> None:
         """Also returns in each new worker."""
-        while self.workers or not self.is_released:
-            poller = select.poll()
-            for fd in [self.socket.fileno(), *self.workers]:
-                poller.register(fd, select.POLLIN)
-            fd = poller.poll()[0][0]
-            if fd in self.workers:
-                self.report_exit(fd)
+        poller = select.poll()
+        poller.register(self.socket, select.POLLIN)
+        while self.reap() or not self.is_released:
+            if not poller.poll(REAP_MS if self.workers else None):
                 continue
             flags = _socket.MSG_CMSG_CLOEXEC
             data, rights, _, _ = self.socket.recvmsg(MAX_MESSAGE, 64, flags)
             if not data:  # Whoever has killed the program could not find these.
-                for pid, _ in self.workers.values():
+                for pid in self.workers:
                     os.kill(pid, signal.SIGKILL)
                 return
             self.received = [fd for it in rights for fd in array("i", it[2])]
@@ -169,44 +177,47 @@ class Server:
                 return
             send(self.socket, reply)
 
-    def report_exit(self, fd: int) -> None:
-        pid, status = self.workers.pop(fd)
-        os.close(fd)
-        with suppress(OSError):
-            info: Any = os.waitid(os.P_PID, pid, os.WEXITED)
-            send(status, info.si_status * (1 if info.si_code == os.CLD_EXITED else -1))
+    def reap(self) -> bool:
+        """Returns whether any worker remains."""
+        while self.workers and (
+            info := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG)
+        ):
+            sign = 1 if info.si_code == os.CLD_EXITED else -1
+            with suppress(KeyError, OSError):
+                send(self.workers.pop(info.si_pid), sign * info.si_status)
+        return bool(self.workers)
 
     def start(self, attributes: dict[str, object]) -> int | str:
         status, channels = Socket(self.received[0]), self.received[1:]
         try:
-            reader, writer = os.pipe()
             pid = os.fork()
         except OSError as error:
             return str(error)
         if pid:
-            self.workers[reader] = pid, status
-            for fd in [writer, *channels]:
+            self.workers[pid] = status
+            for fd in channels:
                 os.close(fd)
             return pid
-        for fd in [reader, *self.workers]:
-            os.close(fd)
         self.workers.clear()
         self.is_worker, self.status = True, status
         vars(self.process).update(attributes)
-        connections = sibling(self.process, "connection")
+        connections = sibling(self.process, ".connection")
         for fd in channels:
             self.process._mos_channel = connections.Connection(fd)
         return 0
 
     def unused_files(self, pids: list[int]) -> list[int]:
-        def may_have(pid: int, fd: int) -> bool:
-            """A lost worker has no fds, but its replacement needs them."""
-            with suppress(OSError):
-                is_same = identity(f"/proc/{pid}/fd/{fd}") == self.files[fd]
-                return is_same or not os.listdir(f"/proc/{pid}/fd")
-            return True
-
-        return [fd for fd in self.files if not any(may_have(it, fd) for it in pids)]
+        unused = {fd: it for fd, it in self.files.items() if may_be_awaited(fd)}
+        for pid in pids:
+            try:
+                held = set(open_files(pid).values())
+                # A lost worker has no fds, but its replacement needs them.
+                if not unused or not os.listdir(f"/proc/{pid}/fd"):
+                    return []
+            except OSError:
+                return []
+            unused = {fd: it for fd, it in unused.items() if it not in held}
+        return list(unused)
 
     def close_files(self, fds: list[int]) -> None:
         """A new worker's initializer closes such an fd again. Any other use fails with EBADF."""
@@ -217,7 +228,7 @@ class Server:
         os.close(placeholder)
 
     def close_pipe(self, pipe: tuple[int, ...]) -> None:
-        self.close_files([fd for fd, it in self.files.items() if it == pipe])
+        self.close_files([fd for fd, it in self.files.items() if it[:2] == pipe])
 
     def close_unused_files(self, pids: list[int]) -> None:
         self.close_files(self.unused_files(pids))

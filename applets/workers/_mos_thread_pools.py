@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _thread
 import functools
+import threading
 from contextlib import suppress
 
 from _mos_adapter import require
@@ -70,10 +71,23 @@ class Watcher:
         while not stop.acquire(True, growth.timeout or 0.1):
             growth.check(self.finished, self.has_backlog())
             executor._max_workers = max(executor._max_workers, growth.allowed)
-            # RuntimeError: no more threads can be started now.
-            with threads.lock, suppress(RuntimeError):
+            with threads.lock:
                 while len(threads) < min(growth.allowed, self.unfinished):
-                    executor._adjust_thread_count()
+                    if not add_thread(executor):
+                        break
+
+
+def add_thread(executor: Any) -> bool:
+    """A thread that an unknown thread starts would be a daemon, and leave a dummy in threading.enumerate()."""
+    known, ident = vars(threading)["_active"], _thread.get_ident()
+    known[ident] = threading.main_thread()
+    try:
+        executor._adjust_thread_count()
+    except RuntimeError:  # No more threads can be started now.
+        return False
+    finally:
+        del known[ident]
+    return True
 
 
 def create(executor: Any, init: Callable[[], None]) -> None:
@@ -87,6 +101,7 @@ def install(module: ModuleType) -> None:
     require(
         module, {"ThreadPoolExecutor": "_adjust_thread_count _max_workers _threads"}
     )
+    require(threading, {"current_thread": "_active"})
     submit = module.ThreadPoolExecutor.submit
 
     @functools.wraps(submit)

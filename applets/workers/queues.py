@@ -319,7 +319,7 @@ def queue_get(original, module):
 
 def queue_put(original, module):
     def put(self, obj, block=True, timeout=None):
-        if is_remote() and is_plain_timeout(timeout):
+        if is_remote() and is_plain_timeout(timeout) and hasattr(self._sem, "_semlock"):
             slot = Transfer(self._sem._semlock)
             self = View(self, _sem=View(self._sem, acquire=lambda *args: slot.run(deadline_of(*args))))
         return original(self, obj, block, timeout)

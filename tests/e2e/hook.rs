@@ -40,7 +40,12 @@ fn a_worker_flushes_only_its_own_output() {
 
 #[test]
 fn terminate_ends_a_worker_that_ignores_sigterm() {
-    run("unseen survives_sigterm");
+    run("passes mosrun --workers=3 $python $data/unseen.py survives_sigterm");
+}
+
+#[test]
+fn join_does_not_wait_for_the_child_of_a_worker() {
+    run("unseen join_ignores_grandchildren");
 }
 
 #[test]
@@ -50,7 +55,7 @@ fn a_replacement_is_a_new_worker() {
 
 #[test]
 fn a_replacement_inherits_what_the_first_worker_did() {
-    run("replaced first_state inherited_pipe");
+    run("replaced first_state inherited_pipe redirected_pipe");
 }
 
 #[test]

@@ -69,6 +69,11 @@ fn python_threads_of_a_default_pool_may_wait_for_each_other() {
 }
 
 #[test]
+fn python_waits_for_the_late_threads_of_a_pool() {
+    run("gives ok mosrun --workers=$((node + 6)) $python $data/growth.py threads_at_exit");
+}
+
+#[test]
 fn taskset_accepts_every_counted_cpu() {
     run(r#"
         for cpus in "-c $((n - 1))" "--cpu-list $((n - 2))-$((n - 1)):2" 0x10000000000; do

@@ -32,6 +32,21 @@ def threads():
         assert sorted(pool.map(threading.Barrier(N).wait, [None] * N)) == [*range(N)]
 
 
+def threads_at_exit():
+    """Python waits for the threads that the executor starts late, too."""
+    meeting, pool = threading.Barrier(N), ThreadPoolExecutor()
+
+    def task():
+        assert not threading.current_thread().daemon
+        assert not [it for it in threading.enumerate() if "Dummy" in it.name]
+        if meeting.wait() == 0:
+            print("ok")
+
+    for _ in range(N):
+        pool.submit(task)
+    sys.exit()
+
+
 def set_barrier(value):
     global barrier
     barrier = value

@@ -105,6 +105,22 @@ def inherited_pipe():
     assert os.read(reader, 9) == b""
 
 
+def write_after_silence(fd):
+    """The template checks the worker's fds several times while the original is not there."""
+    saved, is_first = os.dup(fd), not os.path.exists("waiting")
+    os.dup2(os.open(os.devnull, os.O_WRONLY), fd)
+    time.sleep(is_first)
+    lose_once()
+    os.write(saved, b"data")
+
+
+def redirected_pipe():
+    reader, writer = os.pipe()
+    with FORK.Pool(1) as pool:
+        after_loss(pool.apply_async(write_after_silence, [writer]).get)
+    assert os.read(reader, 9) == b"data"
+
+
 def hold_output():
     global settings
     settings = open("log", "w")  # noqa: SIM115

@@ -1,4 +1,4 @@
-"""unseen.py CASE checks that a program behaves as without the hook. It also passes natively."""
+"""unseen.py CASE checks that a program behaves as without the hook."""
 
 import contextlib
 import fcntl
@@ -7,7 +7,6 @@ import os
 import signal
 import sys
 import tempfile
-import time
 from concurrent.futures import ProcessPoolExecutor
 
 FORK = multiprocessing.get_context("fork")
@@ -46,8 +45,8 @@ def close_and_wait(fd):
 def closed_pipes():
     """The reader sees the end of a pipe once each worker has closed it."""
     global barrier
-    barrier = FORK.Barrier(3)
     for in_task in False, True:
+        barrier = FORK.Barrier(3)
         reader, writer = os.pipe()
         initializer = None if in_task else close_and_wait
         with FORK.Pool(3, initializer, [writer]) as pool:
@@ -105,14 +104,38 @@ def only_own_output():
 
 
 def survives_sigterm():
-    """Natively, an idle worker takes its sentinel before terminate() can take the lock."""
-    signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    with FORK.Pool(1) as pool:
+    """This hangs natively. Under mos, a worker that is merely remote can be as late."""
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+    with FORK.Pool(1, signal.sigwait, [[signal.SIGTERM]]):
         (worker,) = multiprocessing.active_children()
-        while "MOS_WORKERS" not in os.environ and pool._inqueue._rlock.acquire(False):
-            pool._inqueue._rlock.release()
-            time.sleep(0.02)
     assert worker.exitcode == 0
+
+
+def fork_and_return(reader, writer):
+    if not os.fork():
+        os.close(writer)
+        os.read(reader, 1)
+        os._exit(0)
+
+
+class Named:
+    pass
+
+
+class Process(FORK.Process, Named):
+    pass
+
+
+class Context(type(FORK)):
+    Process = Process
+
+
+def join_ignores_grandchildren():
+    pipe = os.pipe()
+    pool = Context().Pool(1)
+    pool.apply(fork_and_return, pipe)
+    pool.close()
+    pool.join()
 
 
 def no_traced_file():
