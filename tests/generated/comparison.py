@@ -41,9 +41,16 @@ def differences(program, native, other):
 
 
 def has_reported_loss(program, native, outcome):
-    """A status that is nonzero natively, too, counts only if the program has ended early."""
-    has_finished = program.last_line in outcome.outputs["stdout"]
-    has_failed = outcome.status and (
-        outcome.status != native.status or not has_finished
-    )
-    return bool(outcome.has_loss and has_failed and outcome.outputs["stderr"])
+    """Whether it has failed with a message after a loss.
+
+    A program that ends with a nonzero status natively, too, may lack output but have none
+    that is wrong.
+    """
+    if not (outcome.has_loss and outcome.status and outcome.outputs["stderr"]):
+        return False
+    stdout = outcome.outputs["stdout"]
+    if outcome.status != native.status or program.last_line not in stdout:
+        return True
+    expected = comparable(program, native, "stdout", True)
+    extra = comparable(program, outcome, "stdout", True) - expected
+    return all(it in expected and program.may_repeat(it) for it in extra)

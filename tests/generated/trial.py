@@ -59,6 +59,8 @@ def judge(cluster, program, timeout, native_runs=NATIVE_RUNS):
         verdict.has_survived = outcome.has_loss
     elif not comparison.has_reported_loss(program, native, outcome):
         verdict.fault, verdict.details = DIFFERENCE, found + describe(outcome)
+    else:
+        verdict.details = [it for it in outcome.outputs["stderr"] if "mosrun: " in it]
     if not verdict.fault:
         return verdict
     verdict.details.insert(0, f"{'a' if outcome.has_loss else 'no'} server was lost")
