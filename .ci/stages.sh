@@ -33,6 +33,20 @@ as_user() {
     fi
 }
 
+# Compares generated programs with their native runs, as an ordinary user.
+run_generated() {
+    cargo build
+    target=$(cargo metadata --format-version 1 --no-deps |
+        python3 -c 'import json, sys; print(json.load(sys.stdin)["target_directory"])')
+    set -- /usr/bin/python3 -B tests/generated/run.py --mos "$target/debug/mos" "$@"
+    if is_root; then
+        mkdir -p "$target/tmp"
+        .ci/as-user --target "$target" "$@"
+    else
+        "$@"
+    fi
+}
+
 # Never call this in a condition, where the shell would ignore "set -e" within the stage.
 run_stage() {
     echo "== $1"
