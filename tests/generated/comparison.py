@@ -3,13 +3,15 @@
 from collections import Counter
 
 MAX_LINES = 8
+# How the lines of mosrun's notices begin. The second continues a notice.
+NOTICES = "mosrun: ", "It cannot resume at home: "
 
 
 def comparable(program, outcome, name, has_loss):
     lines = outcome.outputs[name]
     if name == "stderr":
         # The indented lines are the frames of tracebacks.
-        lines = [it for it in lines if it and not it.startswith(("mosrun: ", " "))]
+        lines = [it for it in lines if it and not it.startswith((*NOTICES, " "))]
     return Counter(program.normalize(lines, has_loss))
 
 

@@ -1,6 +1,5 @@
 """Lists and signals the descendants of a process."""
 
-import glob
 import os
 from contextlib import suppress
 from pathlib import Path
@@ -8,9 +7,11 @@ from pathlib import Path
 
 def children(pid):
     found = []
-    for path in glob.glob(f"/proc/{pid}/task/*/children"):
-        with suppress(OSError):
-            found += map(int, Path(path).read_text().split())
+    with suppress(OSError):
+        for thread in os.listdir(f"/proc/{pid}/task"):
+            path = f"/proc/{pid}/task/{thread}/children"
+            with suppress(OSError), open(path, "rb", 0) as file:
+                found += map(int, file.read().split())
     return found
 
 

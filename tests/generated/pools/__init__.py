@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import template
 from program import Program
 
-from .cases import INHERITED, SPACE, with_traits
+from .cases import SPACE, with_traits
 
 __all__ = ["SPACE", "missing", "program"]
 
@@ -29,7 +29,7 @@ def constructor(c):
     """The expression that creates the pool."""
     size = {"default": None, "all": "os.cpu_count()"}.get(c.size, c.size)
     if c.library == "joblib":
-        return f"joblib.Parallel({size or -1}{', batch_size=1' * (c.meet == 'yes')})"
+        return f"joblib.Parallel({size or -1}{', batch_size=1' * (c.meet != 'no')})"
     arguments = [size] if size else []
     if c.library == "executor":
         arguments.append("mp_context=context")
@@ -51,7 +51,7 @@ def template_names(c):
         "gated_task": {"middle": count // 2, "last": count - 1}.get(c.moment, 0),
         # mos leaves threads and short-lived workers at home.
         "moves_itself": c.place == "program" or c.renews or c.is_threaded,
-        "passes_held": c.held in INHERITED and c.releases_early,
+        "passes_held": c.held not in ("none", "late") and c.releases_early,
     }
 
 

@@ -7,9 +7,6 @@ from types import SimpleNamespace
 
 from space import Space
 
-# What the parent opens before it has its pool.
-INHERITED = "pipe", "flock", "file"
-
 DIMENSIONS = {
     # The pool. The last two libraries are ThreadPoolExecutor and ThreadPool.
     "library": {
@@ -70,7 +67,8 @@ DIMENSIONS = {
     "draw": {"none": 35, "random": 10, "name": 28, "identity": 27},
     "state": {"none": 70, "count": 30},
     "values": {"small": 80, "large": 15, "array": 5},
-    "meet": {"no": 82, "yes": 18},
+    # As many tasks as workers wait for each other, before or after the other tasks.
+    "meet": {"no": 62, "first": 12, "last": 26},
     "inner": {"none": 79, "pool": 8, "executor": 8, "threads": 4},
 }
 
@@ -124,7 +122,7 @@ def meaningless(c):
         yield "a thread cannot crash alone, and has no identity"
     if c.is_threaded and c.children != "none":
         yield "a thread is not a child"
-    if c.initializer == "close" and not (c.forks and c.held in INHERITED):
+    if c.initializer == "close" and not (c.forks and c.held in ("pipe", "flock")):
         yield "the workers have inherited nothing to close"
     if c.library == "threads" and c.end == "terminate":
         yield "threads cannot be terminated"
@@ -150,7 +148,7 @@ def undefined(c):
         yield "a worker may start before or after the change"
     if c.renews and c.forks and (c.change == "global" or c.held == "late"):
         yield "a worker may be forked before or after the change"
-    if c.forks and c.library == "pool" and c.output == "progress" and c.renews:
+    if c.forks and c.renews and (c.output == "progress" or c.end == "pending"):
         yield "a worker that is forked while the parent prints repeats its buffer"
     if c.renews and c.children != "none" and c.children != "wait":
         yield "the children come and go"
@@ -165,6 +163,10 @@ def undefined(c):
         yield "the parent would wait for workers that still hold its pipe or lock"
     if c.end == "interrupt" and c.renews:
         yield "a worker may start just in time to be interrupted"
+    if c.meet == "last" and (
+        c.library == "threads" or (c.library == "executor" and not c.forks)
+    ):
+        yield "an executor that starts workers on demand overestimates the idle ones"
     if c.fault == "crash" and c.end != "close":
         yield "a crash ends the pool"
     if c.handler == "SIGPIPE" and c.kills_workers and c.library != "pool":
