@@ -61,9 +61,9 @@ class Gate:
         stopped = processes.signal_tree(mosd(node), signal.SIGSTOP)
         if self.failure == "kill":
             processes.signal_all(stopped, signal.SIGKILL)
-        elif self.failure == "pause":
+            self.has_loss = True
+        else:
             self.paused, self.pause_end = stopped, time.monotonic() + PAUSE_SECONDS
-        self.has_loss = self.failure != "pause"
 
     def resume(self):
         processes.signal_all(self.paused, signal.SIGCONT)
@@ -106,6 +106,7 @@ def run(request):
     """As in a pipeline, a command has ended only when its output is closed."""
     gate = request["gate"] and Gate(request["gate"], request["failure"])
     deadline = time.monotonic() + request["timeout"]
+    deadline += PAUSE_SECONDS * (request["failure"] == "pause")
     job = start(request)
     outputs = {job.stdout: b"", job.stderr: b""}
     pipes = [it for it in outputs if it]

@@ -12,7 +12,7 @@ from program import Outcome
 
 AGENT = Path(__file__).with_name("agent.py")
 # The shortest that mos accepts.
-NETWORK_SECONDS, OUTAGE_SECONDS = 9, 45
+NETWORK_SECONDS = 9
 SMALL_HOME_MEGABYTES = "500,8000,8000"
 
 
@@ -31,7 +31,7 @@ class Cluster:
         self.home_cpu = self.cpus[number % len(self.cpus)]
         self.playground = self.settings = None
 
-    def start(self, has_small_home, has_outage):
+    def start(self, has_small_home, has_pause):
         # Nothing else of the user's, such as PYTHONUNBUFFERED, may affect the programs.
         environment = {
             "PATH": "/usr/bin:/bin",
@@ -43,7 +43,7 @@ class Cluster:
         for name in "MOS_DISABLE", "MOS_LOG", "MOS_LOG_FILE":
             if name in os.environ:
                 environment[name] = os.environ[name]
-        if has_outage:
+        if has_pause:
             environment["MOS_NETWORK_TIMEOUT"] = str(NETWORK_SECONDS)
         servers = ",".join(map(str, {self.home_cpu, self.cpus[0], self.cpus[-1]}))
         command = [self.mos, "playground", "--dir", self.directory / "nodes"]
@@ -61,9 +61,6 @@ class Cluster:
         )
         if not self.playground.stdout.readline():
             raise ClusterError("the playground has not started")
-        if has_outage:
-            for path in self.directory.glob("nodes/node-*/etc/mosix"):
-                (path / "outage-timeout").write_text(f"{OUTAGE_SECONDS}s\n")
 
     def stop(self):
         playground, self.playground = self.playground, None
@@ -102,13 +99,11 @@ class Cluster:
             environment = {"GATE": gate}
             command = ["mosrun", *program.options, *program.command]
             request.update(command=command, cpus=None)
-            if program.failure in ("pause", "stop"):
-                request["timeout"] += NETWORK_SECONDS + OUTAGE_SECONDS
         environment = {**program.environment, **environment}
         return {**request, "environment": environment, "gate": gate}
 
     def prepare(self, program):
-        settings = program.has_small_home, program.failure in ("pause", "stop")
+        settings = program.has_small_home, program.failure == "pause"
         if settings != self.settings:
             self.stop()
         if not self.playground:

@@ -20,7 +20,7 @@ class Program:
     options: list
     # The status of a native run. Any other shows a mistake in the script.
     status: int
-    # "none", or what happens to the server: "kill", "pause" or "stop".
+    # "none", or what happens to the server: "kill", or "pause" to stop it for a while.
     failure: str = "none"
     # Variables for both runs, and further ones for the native run.
     environment: dict = field(default_factory=dict)

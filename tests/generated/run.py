@@ -201,7 +201,7 @@ def count_events(runner, results):
     losses = sum(it.has_loss for it in verdicts)
     survivors = sum(it.has_survived for it in verdicts)
     failures = [runner.program(case).failure for _, case, _ in results]
-    planned = failures.count("kill") + failures.count("stop")
+    planned = failures.count("kill")
     print(f"{remote} ran remotely, {losses} lost a server, {survivors} survived that")
     if runner.options.only or runner.options.case is not None:
         return True
