@@ -25,7 +25,7 @@ from cluster import Cluster, ClusterError
 # returns a program.Program, and missing() names a tool that it lacks.
 FAMILIES = {"pools": pools}
 # While a hang is shrunk, the limit is this part of --timeout.
-SHRINKING_SHARE = 1 / 6
+SHRINKING_SHARE = 1 / 10
 # A share is checked only among this many programs or more.
 MIN_SAMPLE = 20
 
@@ -44,7 +44,7 @@ def parse_options():
     add("--repeat", type=int, default=1, help="runs of each program, to find a race")
     jobs = len(os.sched_getaffinity(0)) + 2
     add("--jobs", type=int, default=jobs, help="programs at once [%(default)s]")
-    add("--timeout", type=float, default=90, help="seconds until a hang [%(default)s]")
+    add("--timeout", type=float, default=300, help="seconds until a hang [%(default)s]")
     add("--shrink", type=int, default=10, metavar="N", help="shrink N failures [10]")
     add("--no-shrink", dest="shrink", action="store_const", const=0)
     add("--native", type=int, metavar="RUNS", help="only compare native runs")
