@@ -71,8 +71,9 @@ def normalizer(c):
     counts_starts = c.has_fixed_workers and c.caller != "worker"
 
     def normalize(lines, has_loss):
-        if c.is_loky:
-            # Its tracker warns if the program exits while a thread removes a semaphore.
+        if c.is_loky or has_loss:
+            # The tracker warns about a lost process's semaphores, and that of loky also if
+            # the program exits while a thread removes one.
             lines = [it for it in lines if "resource_tracker" not in it]
         if has_loss:
             # A loss changes the children, and nobody asks for the pending tasks' results.
