@@ -99,7 +99,10 @@ class Cluster:
             environment = {"GATE": gate}
             command = ["mosrun", *program.options, *program.command]
             request.update(command=command, cpus=None)
-        environment = {**program.environment, **environment}
+        environment = {
+            name: value.replace("{directory}", request["directory"])
+            for name, value in {**program.environment, **environment}.items()
+        }
         return {**request, "environment": environment, "gate": gate}
 
     def prepare(self, program):
@@ -117,6 +120,7 @@ class Cluster:
         work = directory / "work"
         work.mkdir(parents=True)
         for name, text in program.files.items():
+            (work / name).parent.mkdir(exist_ok=True)
             (work / name).write_text(text)
         reply = self.ask(self.request(program, is_native, timeout, directory))
         texts = {name: reply.pop(name) for name in ("stdout", "stderr")}

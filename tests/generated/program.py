@@ -22,7 +22,8 @@ class Program:
     status: int
     # "none", or what happens to the server: "kill", or "pause" to stop it for a while.
     failure: str = "none"
-    # Variables for both runs, and further ones for the native run.
+    # Variables for both runs, and further ones for the native run. In the values,
+    # "{directory}" stands for the working directory.
     environment: dict = field(default_factory=dict)
     native_environment: dict = field(default_factory=dict)
     # Home reports so little memory that mos places all workers on the servers.

@@ -114,6 +114,8 @@ def missing(case, options):
 def program(case, options):
     c = with_traits(SimpleNamespace(**case))
     files = {"job.py": tidy(template.expand(TEMPLATE, template_names(c)))}
+    # A copy, so that its bytecode is not written to the source tree.
+    files["native/sitecustomize.py"] = (HERE / "native/sitecustomize.py").read_text()
     if c.is_loky and c.values != "array":
         files["numpy.py"] = "raise ImportError  # joblib starts faster without it.\n"
 
@@ -130,7 +132,7 @@ def program(case, options):
         failure=c.failure,
         # Otherwise joblib 1.2 imports setuptools, which triples the time of its start.
         environment={"SETUPTOOLS_USE_DISTUTILS": "stdlib"},
-        native_environment={"PYTHONPATH": str(HERE / "native"), "NATIVE_CPUS": c.cpus},
+        native_environment={"PYTHONPATH": "{directory}/native", "NATIVE_CPUS": c.cpus},
         has_small_home=c.place == "servers",
         has_output_file=c.stdout == "file",
         normalize=normalizer(c),
