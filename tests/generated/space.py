@@ -98,7 +98,7 @@ class Space:
             previous = case
             for name in unusual():
                 for value in self.dimensions[name]:
+                    attempt({name: value})
                     if value == case[name]:
                         break
-                    attempt({name: value})
         return case
