@@ -43,6 +43,10 @@ class Adapter:
         """Whether the program may rely on what its workers inherit."""
         return True
 
+    def starts_all(self, method: str) -> bool:
+        """Otherwise it starts workers only for tasks."""
+        return self.starts_at_once(method)
+
     def on_task_taken(self) -> None:
         """The broker has read a task from the queue, and still holds its lock."""
 

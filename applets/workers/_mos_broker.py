@@ -43,6 +43,7 @@ class Worker:
         self.stream, self.events = Stream(self.socket.fileno()), select.EPOLLIN
         self.pid, self.is_exempt = 0, False
         self.task: Kept | None = None
+        self.environment: Any = None
         self.idle_losses: int = lost.idle_losses if lost else 0
         self.owes_repeat, self.has_started = bool(lost), False
         # None while it uses the broker.

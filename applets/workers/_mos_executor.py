@@ -58,10 +58,6 @@ class ExecutorAdapter(Adapter):
     def starts_at_once(self, method: str) -> bool:
         return method == "fork"
 
-    def starts_all(self) -> bool:
-        """Natively, it starts spawned workers only for tasks."""
-        return self.starts_at_once(self.supervisor.method)
-
     def workers(self) -> list[Any]:
         return list(self.processes.values())
 
@@ -142,9 +138,11 @@ class ExecutorAdapter(Adapter):
         self.fill(size)
 
     def complete(self) -> None:
-        is_intact = self.processes and all(it.exitcode is None for it in self.workers())
-        if is_intact and self.starts_all() and self.supervisor.growth.is_limited():
-            self.supervisor.complete(self.fill_allowed)
+        supervisor, workers = self.supervisor, self.workers()
+        is_intact = workers and all(it.exitcode is None for it in workers)
+        is_short = supervisor.growth.is_limited() and self.starts_all(supervisor.method)
+        if is_intact and is_short:
+            supervisor.complete(self.fill_allowed)
 
     def finish(self) -> None:
         supervisor, reader = self.supervisor, self.results._reader
@@ -162,7 +160,7 @@ class LokyAdapter(ExecutorAdapter):
     def starts_at_once(self, method: str) -> bool:
         return False
 
-    def starts_all(self) -> bool:
+    def starts_all(self, method: str) -> bool:
         return True
 
     def lock(self) -> Any:

@@ -66,6 +66,8 @@ def patch_process(cls: "Any") -> None:
 
     @functools.wraps(bootstrap)
     def bootstrap_where_placed(self: "Any", *args: object, **kwargs: object) -> object:
+        if "_mos_environment" in vars(self):
+            self._mos_environment.restore(getattr(self, "env", None) or ())
         if hook.job_count and task_queue(self):
             os.environ["MOS_IN_WORKER"] = "1"
         if "_mos_template" in vars(self):
@@ -90,9 +92,10 @@ def patch_spawn(module: "Any") -> None:
 
     def announce_and_prepare(data: "dict[str, Any]") -> None:
         hook.announce(data.get("mos_role") or hook.CHILD)
-        if "mos_environ" in data:
-            os.environ.clear()
-            os.environ.update(data["mos_environ"])
+        if "mos_environment" in data:
+            data["mos_environment"].restore()
+            path = [it or data.get("orig_dir", it) for it in sys.path]
+            data.update(dir=".", sys_argv=sys.argv, sys_path=path)
         effects = __import__("_mos_effects") if data.get("mos_is_watched") else None
         if effects:
             effects.watch_start(effects.retries_all)

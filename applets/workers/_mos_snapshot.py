@@ -1,18 +1,19 @@
-"""Starts late workers of a Pool that spawns them, with the arguments and environment of the first ones."""
+"""Gives a late worker the arguments and environment of an earlier one, without a template."""
 
 from __future__ import annotations
 
 import os
 import pickle
 import stat
+import sys
+from contextlib import suppress
 
 from _mos_adapter import sibling
 from _mos_messages import Kept
-from _mos_process import starting
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection
     from typing import Any
 
 # Larger arguments are kept in a file.
@@ -21,6 +22,26 @@ MAX_KEPT = 1 << 20
 QUEUE_FDS = 4
 # In a late worker, the fds that it has been given.
 received: list[Any] = []
+
+
+class Environment:
+    """What a worker that is started now inherits, apart from memory and fds."""
+
+    def __init__(self, method: str) -> None:
+        self.path, self.argv, self.directory = sys.path[:], sys.argv[:], "."
+        with suppress(OSError):
+            self.directory = os.getcwd()
+        # A fork server has its own.
+        self.variables = dict(os.environ) if method != "forkserver" else None
+
+    def restore(self, own: Collection[str] = ()) -> None:
+        """Call in a later worker. Its pool has set the `own` variables for it."""
+        sys.path[:], sys.argv[:] = self.path, self.argv
+        os.chdir(self.directory)
+        if self.variables is not None:
+            kept = {it: os.environ[it] for it in own if it in os.environ}
+            os.environ.clear()
+            os.environ.update(self.variables, **kept)
 
 
 class Fd(int):
@@ -41,7 +62,7 @@ def identity(fd: int) -> tuple[int, int, int]:
 
 
 class Snapshot:
-    """While it pickles the arguments, it stands in for a Popen. It unpickles as them."""
+    """For a Pool that does not fork. While it pickles the arguments, it stands in for a Popen. It unpickles as them."""
 
     DupFd = Fd
 
@@ -60,10 +81,6 @@ class Snapshot:
             if not self.arguments.file:
                 raise OSError("the disk is full")
         self.release = self.arguments.close
-        self.preparation = sibling(process, ".spawn").get_preparation_data("")
-        del self.preparation["name"]
-        if method == "spawn":
-            self.preparation["mos_environ"] = dict(os.environ)
         inherited = [1, 2] if method == "spawn" else []
         self.files = {fd: identity(fd) for fd in self.fds + inherited}
         # The program may close its copy of a pipe or socket once its workers have theirs.
@@ -85,5 +102,4 @@ class Snapshot:
             if any(identity(fd) != known for fd, known in self.files.items()):
                 raise OSError("the program has replaced an fd that its workers inherit")
             process._args = self
-            starting.data = {**self.preparation, **starting.data}
         start(process)

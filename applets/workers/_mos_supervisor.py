@@ -18,7 +18,7 @@ import _mos_warden as warden
 from _mos_adapter import Adapter, has_green_threads, sibling
 from _mos_broker import Broker, Worker
 from _mos_process import hook, starting
-from _mos_snapshot import Snapshot
+from _mos_snapshot import Environment, Snapshot
 from _mos_tasks import Policy, is_supported
 from _mos_template import Template
 
@@ -45,6 +45,7 @@ class Supervisor:
         # Its first worker shows the start method, and whether workers can be replaced.
         self.method = ""
         self.policy: Policy | None = None
+        self.environment: Environment | None = None
         self.broker: Broker | None = None
         # Held by the thread of the last broker.
         self.thread = _thread.allocate_lock()
@@ -82,6 +83,7 @@ class Supervisor:
     def prepare(self, process: Any) -> None:
         pool = self.pool
         self.method = process._start_method or sibling(process, "").get_start_method()
+        self.environment = Environment(self.method)
         if hook.repeats_tasks and is_supported(pool):
             self.policy = Policy(pool, self.method)
         starts_late = self.growth.is_limited() or self.policy and not pool.recycles
@@ -100,6 +102,7 @@ class Supervisor:
         inherits &= self.pool.starts_at_once(self.method)
         process._mos_policy, process._mos_is_replacement = self.policy, bool(lost)
         worker, origin = self.connect(process, lost), self.origin
+        environment = self.pass_environment(process, lost, is_first)
         try:
             if origin and inherits:
                 origin.start(process, start, self.is_running)
@@ -116,9 +119,22 @@ class Supervisor:
                 self.heirs.discard(self.vacancies.popleft())
             if worker and self.broker:
                 worker.pid, process._mos_worker = process.pid, worker
+                worker.environment = environment
                 if inherits and not self.pool.recycles:
                     self.heirs.add(worker)
                 self.broker.add(worker)
+
+    def pass_environment(
+        self, process: Any, lost: Worker | None, is_first: bool
+    ) -> Any:
+        """Returns the environment that the worker gets."""
+        is_due = is_first and self.pool.starts_all(self.method)
+        earlier = lost.environment if lost else self.environment if is_due else None
+        if earlier and self.is_running and self.method in ("spawn", "forkserver"):
+            starting.data["mos_environment"] = earlier
+        elif earlier and self.is_running:
+            process._mos_environment = earlier
+        return earlier or Environment(self.method)
 
     def connect(self, process: Any, lost: Worker | None) -> Worker | None:
         """Returns None for an ordinary worker, which uses the pool's queues."""

@@ -41,7 +41,7 @@ def send(socket: Socket, message: Any, fds: list[int] | None = None) -> None:
     socket.sendmsg([marshal.dumps(message)], rights, _socket.MSG_NOSIGNAL)
 
 
-def open_files(pid: int | str) -> dict[int, tuple[int, ...]]:
+def open_files(pid: int | str) -> dict[int, tuple[int, int, int]]:
     """For each fd, its file and whether it reads or writes."""
     files = {}
     for fd in os.listdir(f"/proc/{pid}/fd"):

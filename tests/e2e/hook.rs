@@ -50,7 +50,7 @@ fn join_does_not_wait_for_the_child_of_a_worker() {
 
 #[test]
 fn a_replacement_is_a_new_worker() {
-    run("replaced identities; with_joblib; replaced loky_identity");
+    run("replaced identities; with_joblib; replaced with_loky");
 }
 
 #[test]

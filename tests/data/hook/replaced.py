@@ -62,11 +62,20 @@ def identities():
             check_identity(lambda it: executor.submit(describe, it).result)
 
 
-def loky_identity():
+def phase():
+    lose_once()
+    return os.environ["PHASE"]
+
+
+def with_loky():
     from joblib.externals import loky
 
-    with loky.ProcessPoolExecutor(1) as executor:
+    os.environ["PHASE"] = "before"
+    with loky.ProcessPoolExecutor(1, env={"OWN": "own"}) as executor:
         check_identity(lambda it: executor.submit(describe, it).result)
+        os.environ["PHASE"] = "after"
+        assert after_loss(executor.submit(phase).result) == "before"
+        assert executor.submit(os.getenv, "OWN").result() == "own"
 
 
 def keep(value):
@@ -75,8 +84,7 @@ def keep(value):
 
 
 def state():
-    lose_once()
-    return settings["phase"], os.environ["PHASE"], os.getcwd()
+    return settings["phase"], phase(), os.getcwd()
 
 
 def first_state():
