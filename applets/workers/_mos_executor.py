@@ -44,6 +44,9 @@ class ExecutorAdapter(Adapter):
         self.starting = RLock()
         self.supervisor, self.finished = Supervisor(self, executor._max_workers), 0
         self.size, self.has_failed_tasks = executor._max_workers, False
+        if self.has_initializer and "_queue_management_thread" in self.state:
+            # In Python 3.8, complete() could not be called.
+            self.supervisor.growth.allowed = self.size
         reader, close = self.results._reader, self.tasks.close
         reader._mos_adapter = self
         reader._recv = functools.partial(reader._recv, read=self.read)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import _thread
+import atexit
 import functools
+import sys
 import threading
 from contextlib import suppress
 
@@ -113,3 +115,6 @@ def install(module: ModuleType) -> None:
         return future
 
     module.ThreadPoolExecutor.submit = submit_and_count
+    if sys.hexversion < 0x03090000:
+        # Its threads are daemons. A second call joins those that have started during the first.
+        atexit.register(module._python_exit)

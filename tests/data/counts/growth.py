@@ -37,7 +37,7 @@ def threads_at_exit():
     meeting, pool = threading.Barrier(N), ThreadPoolExecutor()
 
     def task():
-        assert not threading.current_thread().daemon
+        assert threading.current_thread().daemon == (sys.hexversion < 0x03090000)
         assert not [it for it in threading.enumerate() if "Dummy" in it.name]
         if meeting.wait() == 0:
             print("ok")
@@ -45,6 +45,17 @@ def threads_at_exit():
     for _ in range(N):
         pool.submit(task)
     sys.exit()
+
+
+def interpreters():
+    """For Python 3.14 and later. The tasks wait for a byte from the last one."""
+    from concurrent.futures import InterpreterPoolExecutor
+
+    reader, writer = os.pipe()
+    with InterpreterPoolExecutor() as pool:
+        reads = [pool.submit(os.read, reader, 1) for _ in range(N)]
+        pool.submit(os.write, writer, b"." * N)
+    assert [it.result() for it in reads] == [b"."] * N
 
 
 def set_barrier(value):
