@@ -12,7 +12,6 @@ import select
 import signal
 from collections import deque
 from contextlib import suppress
-from time import monotonic
 
 import _mos_tasks as protocol
 import _mos_warden as warden
@@ -79,8 +78,6 @@ class Broker:
         self.delayed: deque[Worker] = deque()
         self.kept, self.running = 0, _thread.allocate_lock()
         self.wants_task = self.is_blocked = False
-        # When the template is next asked to close the files that no worker has.
-        self.check_at: float | None = None
 
     def add(self, worker: Worker) -> None:
         policy = self.policy
@@ -194,7 +191,7 @@ class Broker:
                 self.epoll.register(self.reader, select.EPOLLIN)
             else:
                 self.epoll.unregister(self.reader)
-        timeout = RECHECK_SECONDS if self.check_at or not self.workers else -1
+        timeout = -1 if self.workers else RECHECK_SECONDS
         ready = [
             (self.workers.get(fd), events) for fd, events in self.epoll.poll(timeout)
         ]
@@ -202,10 +199,6 @@ class Broker:
             if worker and worker.is_replaced is None:
                 self.on_ready(worker, bool(events & select.EPOLLHUP))
             self.dispatch()
-        if self.check_at and monotonic() >= self.check_at:
-            is_busy = len(self.idle) < len(self.workers)
-            again = self.supervisor.close_unused_files() and is_busy
-            self.check_at = monotonic() + RECHECK_SECONDS if again else None
 
     def on_ready(self, worker: Worker, has_exited: bool) -> None:
         try:
@@ -271,8 +264,6 @@ class Broker:
             task.move_to_file()
         else:
             self.kept += task.size
-        if self.supervisor.heirs and not self.check_at:
-            self.check_at = monotonic() + RECHECK_SECONDS
 
     def take_task(self, worker: Worker) -> Kept | None:
         task, worker.task = worker.task, None
@@ -281,9 +272,9 @@ class Broker:
         return task
 
     def serve(self, worker: Worker, flags: int, result: memoryview) -> None:
-        if not worker.has_started and self.pool.has_initializer:
-            self.supervisor.close_unused_files()
-        worker.has_started = True
+        if not worker.has_started:
+            worker.has_started = True
+            self.supervisor.on_ready()
         if flags & protocol.WITHDRAWS and worker in self.idle:
             self.idle.remove(worker)
             worker.stream.send(memoryview(b""))

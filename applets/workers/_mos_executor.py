@@ -100,12 +100,19 @@ class ExecutorAdapter(Adapter):
     def fill_allowed(self) -> None:
         self.fill(self.supervisor.growth.allowed)
 
+    def fail(self) -> None:
+        """Before Python 3.11.5, the queue's thread would wait for ever to write a large task."""
+        self.has_failed_tasks = bool(self.pending)
+        self.tasks._reader.close()
+
     def read(self, fd: int, size: int) -> bytes:
         """A worker may be lost in the middle of a message."""
         while size > HEADER_BYTES and not self.results._reader.poll(RECHECK_SECONDS):
-            self.has_failed_tasks = True
-            self.supervisor.check_workers()
-            self.has_failed_tasks = False
+            try:
+                self.supervisor.check_workers()
+            except WorkerLostError:
+                self.fail()
+                raise
         return os.read(fd, size)
 
     def wait(self, wait: Callable[..., list[Any]], objects: list[Any]) -> list[Any]:
@@ -257,7 +264,7 @@ def install(module: Any) -> None:
         try:
             return adapter.wait(wait, objects) if adapter else wait(objects, *args)
         except WorkerLostError:
-            adapter.has_failed_tasks = bool(adapter.pending)
+            adapter.fail()
             return []
 
     def with_adapter(start: Callable[[Any], None]) -> Callable[[Any], None]:

@@ -162,7 +162,7 @@ class Supervisor:
             self.is_running = True
             if self.broker:
                 self.thread = self.broker.start()
-            self.release_origin()
+            self.update_origin()
 
     def grow(self, fill: Callable[[], object]) -> None:
         """fill() starts the workers that are allowed by now."""
@@ -203,19 +203,20 @@ class Supervisor:
     def expects_workers(self) -> bool:
         return self.is_starting or bool(self.vacancies)
 
-    def release_origin(self) -> None:
+    def update_origin(self) -> None:
         is_needed = self.heirs or self.started < self.growth.size
         if self.origin and self.is_running and (self.is_closed or not is_needed):
             origin, self.origin = self.origin, None
             origin.release()
+        elif isinstance(self.origin, Template) and self.started >= self.growth.size:
+            self.origin.watch([it.pid for it in self.heirs])
 
-    def close_unused_files(self) -> bool:
-        """Returns whether there is a template, which may have to close more later."""
+    def on_ready(self) -> None:
+        """A worker has run its startup code. The program may know when the last has closed a file."""
         with self.lock:
-            origin, pids = self.origin, [it.pid for it in self.heirs]
-            if isinstance(origin, Template) and self.started >= self.growth.size:
-                origin.ask("close_unused_files", pids)
-            return isinstance(origin, Template)
+            origin, is_last = self.origin, all(it.has_started for it in self.heirs)
+        if is_last and self.pool.has_initializer and isinstance(origin, Template):
+            origin.ask("close_unused_files")
 
     def on_exit(self, worker: Worker) -> bool:
         """The broker has read its last message. Returns whether it is to be replaced."""
@@ -244,7 +245,7 @@ class Supervisor:
         """The worker has ended, or uses the pool's queues from now on."""
         with self.lock:
             self.heirs.discard(worker)
-            self.release_origin()
+            self.update_origin()
 
     def is_replaced(self, process: Any) -> bool | None:
         """For a worker that has exited. Returns None if the broker has yet to read its last message.
@@ -254,7 +255,7 @@ class Supervisor:
         """
         worker = vars(process).get("_mos_worker")
         verdict: bool | None = worker.is_replaced if worker else False
-        is_lost = process.exitcode == -SIGKILL and warden.was_lost(process.pid)
+        is_lost = process.exitcode in (None, -SIGKILL) and warden.was_lost(process.pid)
         with self.lock:
             if verdict is None and worker and self.broker:
                 worker.hang_up()
@@ -297,7 +298,7 @@ class Supervisor:
             self.is_closed = self.is_running = True
             self.vacancies.clear()
             self.growth.close()
-            self.release_origin()
+            self.update_origin()
 
     def finish(self) -> None:
         """Call when the workers have ended. Afterwards the pool has no thread or fd of the hook."""

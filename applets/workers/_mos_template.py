@@ -17,6 +17,7 @@ import signal
 from _thread import RLock
 from array import array
 from contextlib import suppress
+from time import monotonic
 
 from _mos_adapter import Adapter, sibling
 from _mos_messages import Socket, socket_pair
@@ -30,8 +31,10 @@ if TYPE_CHECKING:
 # The exit code of a worker whose template has been killed, as with a fork server.
 UNKNOWN_EXIT = 255
 MAX_MESSAGE = 1 << 16
-# It looks for workers that have exited this often.
-REAP_MS = 50
+# It looks this often for workers that have exited, and for files that they have closed.
+REAP_MS, CHECK_MS = 50, 200
+# On a remote node, the latter takes many requests. It pauses this many times as long.
+CHECK_PAUSE = 50
 # The workers of a pool differ only in these.
 OWN_ATTRIBUTES = "_identity", "_mos_is_replacement", "_name"
 
@@ -41,14 +44,13 @@ def send(socket: Socket, message: Any, fds: list[int] | None = None) -> None:
     socket.sendmsg([marshal.dumps(message)], rights, _socket.MSG_NOSIGNAL)
 
 
-def open_files(pid: int | str) -> dict[int, tuple[int, int, int]]:
-    """For each fd, its file and whether it reads or writes."""
-    files = {}
-    for fd in os.listdir(f"/proc/{pid}/fd"):
-        path = f"/proc/{pid}/fd/{fd}"
-        with suppress(FileNotFoundError):
-            files[int(fd)] = (*os.stat(path)[1:3], os.lstat(path).st_mode)
-    return files
+def open_file(pid: int | str, fd: int | str) -> tuple[int, ...]:
+    """The file, and whether the fd reads or writes it. Empty if it is closed."""
+    path = f"/proc/{pid}/fd/{fd}"
+    try:
+        return (*os.stat(path)[1:3], os.lstat(path).st_mode)
+    except FileNotFoundError:
+        return ()
 
 
 def may_be_awaited(fd: int) -> bool:
@@ -98,6 +100,8 @@ class Template:
 
     def __init__(self) -> None:
         self.lock, self.is_forked = RLock(), False
+        self.watched: list[int] = []
+        self.has_more: bool | None = None
         self.socket, self.far = socket_pair(_socket.SOCK_SEQPACKET)
 
     def ask(self, *request: object, fds: list[int] | None = None) -> Any:
@@ -132,10 +136,19 @@ class Template:
         return Popen(self, reply, status)
 
     def has_more_files(self, pool: Adapter) -> bool:
-        """Whether the workers have closed any file but the unused ends of the queues."""
-        pids = [it.pid for it in pool.workers()]
-        ends = pool.tasks._writer.fileno(), pool.results._reader.fileno()
-        return bool(set(self.ask("unused_files", pids) or ()) - set(ends))
+        """Whether an initializer has closed a file. Call once a worker has finished a task."""
+        if self.has_more is None:
+            unused = [self.ask("unused_files", [it.pid]) or () for it in pool.workers()]
+            ends = pool.tasks._writer.fileno(), pool.results._reader.fileno()
+            self.has_more = any(fd not in ends for fds in unused for fd in fds)
+        return self.has_more
+
+    def watch(self, pids: list[int]) -> None:
+        """From now on, it keeps only the files that these workers have."""
+        if pids != self.watched:
+            self.watched = pids
+            with suppress(OSError):
+                send(self.socket, ("watch", pids))
 
     def release(self) -> None:
         """It closes all of the program's files now, and exits with its last worker."""
@@ -154,15 +167,21 @@ class Server:
         self.received: list[int] = []
         if channel := vars(process).pop("_mos_channel", None):
             channel.close()
-        self.files = open_files("self")
-        del self.files[socket.fileno()]
+        fds = set(map(int, os.listdir("/proc/self/fd"))) - {socket.fileno()}
+        self.files = {fd: it for fd in fds if (it := open_file("self", fd))}
+        self.awaited = set(filter(may_be_awaited, self.files))
+        self.watched: list[int] = []
+        self.check_at = 0.0
 
     def serve(self) -> None:
         """Also returns in each new worker."""
         poller = select.poll()
         poller.register(self.socket, select.POLLIN)
         while self.reap() or not self.is_released:
-            if not poller.poll(REAP_MS if self.workers else None):
+            timeout = REAP_MS if self.workers else CHECK_MS if self.watched else None
+            if not poller.poll(timeout):
+                if monotonic() >= self.check_at:
+                    self.close_unused_files()
                 continue
             flags = _socket.MSG_CMSG_CLOEXEC
             data, rights, _, _ = self.socket.recvmsg(MAX_MESSAGE, 64, flags)
@@ -175,7 +194,8 @@ class Server:
             reply = getattr(self, name)(*arguments)
             if self.is_worker:
                 return
-            send(self.socket, reply)
+            if name != "watch":
+                send(self.socket, reply)
 
     def reap(self) -> bool:
         """Returns whether any worker remains."""
@@ -206,18 +226,25 @@ class Server:
             self.process._mos_channel = connections.Connection(fd)
         return 0
 
+    def watch(self, pids: list[int]) -> None:
+        self.watched = pids
+
     def unused_files(self, pids: list[int]) -> list[int]:
-        unused = {fd: it for fd, it in self.files.items() if may_be_awaited(fd)}
+        unused = [it for it in self.files if it in self.awaited]
         for pid in pids:
             try:
-                held = set(open_files(pid).values())
+                unused = [it for it in unused if open_file(pid, it) != self.files[it]]
+                if not unused:
+                    break
+                # A file may have moved to another fd.
+                held = {open_file(pid, it) for it in os.listdir(f"/proc/{pid}/fd")}
                 # A lost worker has no fds, but its replacement needs them.
-                if not unused or not os.listdir(f"/proc/{pid}/fd"):
+                if not os.listdir(f"/proc/{pid}/fd"):
                     return []
             except OSError:
                 return []
-            unused = {fd: it for fd, it in unused.items() if it not in held}
-        return list(unused)
+            unused = [it for it in unused if self.files[it] not in held]
+        return unused
 
     def close_files(self, fds: list[int]) -> None:
         """A new worker's initializer closes such an fd again. Any other use fails with EBADF."""
@@ -230,12 +257,15 @@ class Server:
     def close_pipe(self, pipe: tuple[int, ...]) -> None:
         self.close_files([fd for fd, it in self.files.items() if it[:2] == pipe])
 
-    def close_unused_files(self, pids: list[int]) -> None:
-        self.close_files(self.unused_files(pids))
+    def close_unused_files(self) -> None:
+        began = monotonic()
+        if self.watched:
+            self.close_files(self.unused_files(self.watched))
+        self.check_at = began + CHECK_PAUSE * (monotonic() - began)
 
     def release(self) -> None:
         self.close_files(list(self.files))
-        self.is_released = True
+        self.is_released, self.watched = True, []
 
 
 def fork() -> int:

@@ -64,6 +64,11 @@ fn an_executor_reports_a_loss_after_the_last_result() {
 }
 
 #[test]
+fn an_executor_ends_after_a_loss_although_large_tasks_wait() {
+    run("[ -x /usr/bin/python3 ] && python=/usr/bin/python3; replaced loss_before_large_tasks");
+}
+
+#[test]
 fn a_pool_with_other_internals_runs_unpatched_after_one_warning() {
     run("
         passes $python $data/renamed.py multiprocessing _quick_put _rlock _args _join_exited_workers

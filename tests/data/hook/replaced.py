@@ -149,6 +149,15 @@ def loss_after_last_result():
             raise AssertionError("its output is missing")
 
 
+def loss_before_large_tasks():
+    """Before Python 3.11.5, an executor that breaks in this state hangs natively."""
+    with ProcessPoolExecutor(1, FORK) as executor:
+        executor.submit(hold_output).result()
+        executor.submit(lose_once)
+        last = [executor.submit(len, bytes(200_000)) for _ in range(3)][-1]
+        assert isinstance(after_loss(last.exception), BrokenExecutor)
+
+
 if __name__ == "__main__":
     globals()[sys.argv[1]]()
     print("ok")
