@@ -6,6 +6,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
 
+use compile::{c_compiler, run};
+
+#[path = "src/sys/stub/stage/compile.rs"]
+mod compile;
+#[allow(dead_code)]
+#[path = "src/sys/stub/layout.rs"]
+mod layout;
+#[path = "src/sys/stub/stage/relocate.rs"]
+mod relocate;
+
 /// Libraries that rustc names as shared ones, and the archives that hold the same.
 const LIBRARIES: [(&str, &str); 7] = [
     ("c", "c"),
@@ -107,41 +117,20 @@ fn build_preload(out: &Path) -> io::Result<()> {
         .arg(out.join("mpich_progress.so")))
 }
 
-/// Compiles the stub's second stage to position-independent machine code, the same in every profile.
+/// Compiles the stub's second stage, the same in every profile.
 fn build_stage(out: &Path) -> io::Result<()> {
-    const SOURCE: &str = "src/sys/stub/stage";
-    println!("cargo::rerun-if-changed={SOURCE}");
+    println!("cargo::rerun-if-changed={}", compile::SOURCE);
     println!("cargo::rerun-if-changed=src/sys/stub/layout.rs");
     println!("cargo::rustc-check-cfg=cfg(stage)");
-    let from_cargo = |name| env::var_os(name).expect("cargo sets it");
-    run(Command::new(from_cargo("RUSTC"))
-        .args([
-            "--edition=2024",
-            "--crate-type=lib",
-            "--emit=obj",
-            "--cfg=stage",
-        ])
-        .args(["-Copt-level=s", "-Ccodegen-units=1", "-Cpanic=abort"])
-        // With RELRO, calls would go through a GOT.
-        .args(["-Crelocation-model=pie", "-Crelro-level=off", "--target"])
-        .arg(from_cargo("TARGET"))
-        .args([&format!("{SOURCE}/standalone.rs"), "-o"])
-        .arg(out.join("stage.o")))?;
-    run(c_compiler()
-        .args(["-nostdlib", "-static", "-no-pie", "-Wl,--build-id=none"])
-        .args([&format!("-Wl,-T,{SOURCE}/stage.ld"), "-o"])
-        .args([out.join("stage.bin"), out.join("stage.o")]))
-}
-
-fn c_compiler() -> Command {
-    Command::new(env::var_os("CC").unwrap_or_else(|| "cc".into()))
-}
-
-fn run(command: &mut Command) -> io::Result<()> {
-    match command.status()?.success() {
-        true => Ok(()),
-        false => Err(io::Error::other(format!("{command:?} failed"))),
-    }
+    let from_cargo = |name| env::var(name).expect("cargo sets it");
+    let (rustc, target) = (from_cargo("RUSTC"), from_cargo("TARGET"));
+    println!("cargo::rustc-env=MOS_RUSTC={rustc}");
+    let stage = compile::compile(&rustc, &["--target", &target], out, layout::STAGE_SIZE)?;
+    fs::write(out.join("stage.bin"), stage.code)?;
+    fs::write(
+        out.join("stage_pointers.rs"),
+        format!("&{:?}", stage.pointers),
+    )
 }
 
 /// Scripts for the linker: where it looks for a shared library, it finds the order to take the archive.

@@ -18,7 +18,7 @@ use crate::sys::ptrace::{Stopped, wait_stop};
 use crate::sys::seccomp::Response;
 use crate::sys::{mem, stub};
 use crate::syscall::fork::{self, CLONE_PARENT, Fork};
-use crate::wire::channel::{CODE, DATA, Request, STACK_TOP, STUB_SIZE, THREAD, stub_of};
+use crate::wire::channel::{CODE, DATA, Request, STACK_TOP, STAGE, STUB_SIZE, THREAD, stub_of};
 
 /// What deputy threads share, whatever flags the program uses.
 const DEPUTY_FLAGS: u64 = fork::CLONE_VM
@@ -332,10 +332,10 @@ fn write_stub(current: &mut Current, base: u64, channel: Fd) -> io::Result<()> {
         .encode();
     let deputy = current.deputy();
     // The data follows the first page, so one request writes both.
-    let [(_, page), (stage_offset, stage)] = stub::segments();
+    let page = stub::first_page();
     let padding = vec![0; (DATA - CODE) as usize - page.len()];
     deputy.write_memory(base + CODE, &[page, &padding, &data].concat())?;
-    deputy.write_memory(base + stage_offset, stage)?;
+    deputy.write_memory(base + STAGE, &stub::second_stage(base))?;
     deputy.write_memory(
         base + STACK_TOP - 8,
         &(base + CODE + stub::ENTRY).to_le_bytes(),

@@ -53,13 +53,14 @@ pub const FRAME: u64 = 0x3000;
 pub const FRAME_SIZE: u64 = 0x5000;
 /// Offset and size of the second stage (read and execute), which starts with its entry for operations.
 pub(crate) const STAGE: u64 = FRAME + FRAME_SIZE;
-pub(crate) const STAGE_SIZE: u64 = 0x2000;
+pub(crate) const STAGE_SIZE: u64 = 0x4000;
 /// Offset of its entry for lists.
 pub(crate) const STAGE_LIST: u64 = STAGE + 8;
 /// Offsets of its entries for saving a reply, and for waiting for a recovery.
 pub(crate) const STAGE_SAVE: u64 = STAGE + 16;
 pub(crate) const STAGE_AWAIT: u64 = STAGE + 24;
-/// Offset just past the stub's stack, which grows down to the second stage.
+/// Offset just past the stub's stack, which grows down to the second stage. It must hold that stage's frames, under 2 KiB, and one
+/// signal frame, which has 12 KiB with AMX.
 pub const STACK_TOP: u64 = 0x10000;
 /// Offset of the staging area; a request's header is received at its beginning. What comes behind the header begins a page, as
 /// direct transfers to devices (`O_DIRECT`) demand.

@@ -36,7 +36,7 @@ pub(crate) use snapshot::Snapshot;
 use std::mem::offset_of;
 use std::sync::LazyLock;
 
-use layout::{CODE, DATA, INTERRUPTED, STAGE, STAGE_SIZE};
+use layout::{DATA, INTERRUPTED, STAGE};
 
 /// Offset of the first instruction: connect (if told to), then serve.
 pub const ENTRY: u64 = 0;
@@ -51,19 +51,25 @@ const CALL_END: u64 = 0x7a;
 const PLAIN_END: u64 = 0x91;
 
 const STAGE_CODE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/stage.bin"));
-const _: () = assert!(STAGE_CODE.len() as u64 <= STAGE_SIZE);
+const STAGE_POINTERS: &[usize] = include!(concat!(env!("OUT_DIR"), "/stage_pointers.rs"));
 
-/// The offsets and code of the first page and of the second stage.
-pub(crate) fn segments() -> [(u64, &'static [u8]); 2] {
-    [(CODE, code::bytes()), (STAGE, STAGE_CODE)]
+/// The code at `CODE`.
+pub(crate) fn first_page() -> &'static [u8] {
+    code::bytes()
 }
 
-/// The stub's code, to be copied to `B + CODE` before its data and rollback frame.
+/// The code at `STAGE` of the stub at `base`.
+pub(crate) fn second_stage(base: u64) -> Vec<u8> {
+    stage::relocate::relocated(STAGE_CODE, STAGE_POINTERS, base + STAGE)
+}
+
+/// The stub's code, to be copied to `B + CODE` before its data and rollback frame. Any pointers in the second stage are those
+/// for the first of [`layout::PLACES`].
 pub fn code() -> &'static [u8] {
     static IMAGE: LazyLock<Vec<u8>> = LazyLock::new(|| {
         let mut image = code::bytes().to_vec();
         image.resize(STAGE as usize, 0);
-        [&image, STAGE_CODE].concat()
+        [image, second_stage(layout::PLACES[0])].concat()
     });
     &IMAGE
 }

@@ -8,6 +8,7 @@ use super::*;
 use crate::wire::channel::*;
 
 mod child;
+mod compilers;
 mod landing;
 mod scripts;
 mod signals;

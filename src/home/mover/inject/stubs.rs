@@ -10,8 +10,8 @@ use crate::image::format::areas;
 use crate::image::{Area, Kind};
 use crate::sys::{abi, mem, procfs, stub, tracked};
 use crate::wire::channel::{
-    ASIDE, ASIDE_LIST, BIG, BIG_SIZE, CODE, DATA, PLACES, ROOM, STAGE_SIZE, STUB_SIZE, THREADS,
-    UNDO_LEN, UNDO_LIST,
+    ASIDE, ASIDE_LIST, BIG, BIG_SIZE, CODE, DATA, PLACES, ROOM, STAGE, STAGE_SIZE, STUB_SIZE,
+    THREADS, UNDO_LEN, UNDO_LIST,
 };
 use crate::wire::refusal::Refusal;
 
@@ -90,7 +90,7 @@ pub fn place(pid: i32, areas: &[Area]) -> Result<(u64, bool), Refusal> {
 /// The base of the stub that is in this area.
 pub fn stub_at(pid: i32, area: &Area) -> Option<u64> {
     let like = area.len() == STUB_SIZE && is_like_stub(area) || is_code(area);
-    let [(_, page), _] = stub::segments();
+    let page = stub::first_page();
     let mut code = vec![0; page.len()];
     let is_stub = like
         && PLACES.contains(&area.start)
@@ -174,7 +174,8 @@ pub(crate) fn is_divided(base: u64, areas: &[Area]) -> bool {
 
 /// Puts a stub's code into its pages, which the process itself may not write.
 pub fn write_code(pid: i32, base: u64) -> io::Result<()> {
-    for (offset, code) in stub::segments() {
+    let stage = stub::second_stage(base);
+    for (offset, code) in [(CODE, stub::first_page()), (STAGE, &stage)] {
         mem::write_all(pid, base + offset, code)
             .or_else(|_| mem::ProcMem::open(pid)?.write_all(base + offset, code))?;
     }

@@ -1,9 +1,11 @@
 //! The stub's second stage, which serves the requests that are more than one syscall.
 //!
 //! `build.rs` compiles this directory separately, from `standalone.rs`. That code runs in the deputy
-//! at any address, so it can have no panic, allocation, writable static or pointer constant. The
-//! link fails if it does. The library compiles the formats too, and its unit tests everything.
+//! and may be read-only, so it can have no allocation or writable static. The link fails if it does.
+//! A panic kills the process. The library compiles the formats too, and its unit tests everything.
 
+#[cfg(test)]
+pub(super) mod compile;
 pub(crate) mod digest;
 pub(crate) mod file_format;
 #[cfg(any(stage, test))]
@@ -16,6 +18,8 @@ mod machine;
 mod queue;
 #[cfg(any(stage, test))]
 mod recovery;
+#[cfg(not(stage))]
+pub(super) mod relocate;
 pub(crate) mod request;
 #[cfg(any(stage, test))]
 mod script;

@@ -1,8 +1,14 @@
-/* Nothing relocates the second stage, and it may be mapped read-only. */
-OUTPUT_FORMAT(binary)
+/* build.rs defines ADDRESS, and takes the only segment. It may be mapped read-only. */
+ENTRY(entries)
+PHDRS { stage PT_LOAD; }
 SECTIONS {
-    .text 0 : { *(.entries) *(.text .text.*) *(.rodata .rodata.*) }
-    .data : { *(.data .data.* .bss .bss.* .got .got.*) }
+    /* Nothing unwinds. */
+    /DISCARD/ : { *(.eh_frame .gcc_except_table .gcc_except_table.* .data.DW.ref.*) }
+    .text ADDRESS : {
+        *(.entries) *(.text .text.*) *(.rodata .rodata.*) *(.data.rel.ro .data.rel.ro.*) *(.got .got.*)
+    } :stage
+    .data : { *(.data .data.* .bss .bss.* .tdata .tdata.* .tbss .tbss.*) }
     /DISCARD/ : { *(*) }
 }
-ASSERT(SIZEOF(.data) == 0, "the second stage has writable data or needs relocations")
+ASSERT(entries == ADDRESS, "the second stage does not start with its entry points")
+ASSERT(SIZEOF(.data) == 0, "the second stage has writable data")

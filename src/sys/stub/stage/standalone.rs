@@ -12,19 +12,17 @@ mod stage;
 use stage::request::Header;
 use stage::{Answer, Fault, ListEntry, Machine};
 
-// The entry points, and the functions that the compiler may call.
+// The entry points.
 core::arch::global_asm!(
     ".pushsection .entries, \"ax\"",
-    "jmp {serve}",
+    ".globl entries",
+    "entries: jmp {serve}",
     ".org {list_entry}",
     "jmp {run_list}",
     ".org {save_entry}",
     "jmp {save_reply}",
     ".org {await_entry}",
     "jmp {await_mover}",
-    ".globl memset, memcpy",
-    "memset: mov r8, rdi; mov eax, esi; mov rcx, rdx; rep stosb; mov rax, r8; ret",
-    "memcpy: mov rax, rdi; mov rcx, rdx; rep movsb; ret",
     ".popsection",
     serve = sym serve,
     run_list = sym run_list,
@@ -34,6 +32,29 @@ core::arch::global_asm!(
     await_entry = const layout::STAGE_AWAIT - layout::STAGE,
     list_entry = const layout::STAGE_LIST - layout::STAGE,
 );
+
+// The functions of the C library that the compiler and `core` may call, and those for unwinding, which
+// never happens.
+core::arch::global_asm!(include_str!("runtime.s"));
+
+/// A return would repeat or skip an effect, and a trap could enter a signal handler that returns.
+#[panic_handler]
+fn panic(_: &core::panic::PanicInfo) -> ! {
+    const SYS_WRITE: u64 = 1;
+    const SYS_GETPID: u64 = 39;
+    const SYS_KILL: u64 = 62;
+    const SYS_EXIT_GROUP: u64 = 231;
+    const SIGKILL: u64 = 9;
+    const TEXT: &str = "mosrun: a process is killed: internal error in its stub\n";
+    // SAFETY: these syscalls write no memory.
+    let call = |nr, a, b, c| unsafe { stage::syscall(nr, [a, b, c, 0, 0, 0]) };
+    call(SYS_WRITE, 2, TEXT.as_ptr() as u64, TEXT.len() as u64);
+    call(SYS_KILL, call(SYS_GETPID, 0, 0, 0) as u64, SIGKILL, 0);
+    // The first process of a pid namespace cannot kill itself.
+    loop {
+        call(SYS_EXIT_GROUP, 128 + SIGKILL, 0, 0);
+    }
+}
 
 #[repr(C)]
 struct Accessed {

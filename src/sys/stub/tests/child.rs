@@ -35,7 +35,7 @@ pub fn start_with(data: Data) -> Child {
     let (stderr, their_stderr) = std::io::pipe().unwrap();
     let frame = landing::frame(landing::CODE_BACK, 0, BASE + FRAME);
     assert!(frame.len() as u64 <= FRAME_SIZE);
-    let data = data.encode();
+    let (data, stage) = (data.encode(), super::super::second_stage(BASE));
     // SAFETY: the child makes raw calls only, on memory that is its own copy, and never returns.
     let pid = unsafe { libc::fork() };
     if pid == 0 {
@@ -44,7 +44,7 @@ pub fn start_with(data: Data) -> Child {
             (their_spare.as_raw_fd(), SPARE),
             (their_stderr.as_raw_fd(), 2),
         ];
-        run(&data, &frame, fds);
+        run(&stage, &data, &frame, fds);
     }
     Child {
         pid,
@@ -55,7 +55,7 @@ pub fn start_with(data: Data) -> Child {
 }
 
 /// Becomes the deputy.
-fn run(data: &[u8], frame: &[u8], fds: [(i32, i32); 3]) -> ! {
+fn run(stage: &[u8], data: &[u8], frame: &[u8], fds: [(i32, i32); 3]) -> ! {
     // SAFETY: only raw calls and copies into a range that is mapped here; control never comes back.
     unsafe {
         for (from, to) in fds {
@@ -79,6 +79,7 @@ fn run(data: &[u8], frame: &[u8], fds: [(i32, i32); 3]) -> ! {
             libc::_exit(90);
         }
         std::ptr::copy_nonoverlapping(code().as_ptr(), map.cast(), code().len());
+        std::ptr::copy_nonoverlapping(stage.as_ptr(), (BASE + STAGE) as *mut u8, stage.len());
         std::ptr::copy_nonoverlapping(data.as_ptr(), (BASE + DATA) as *mut u8, data.len());
         std::ptr::copy_nonoverlapping(frame.as_ptr(), (BASE + FRAME) as *mut u8, frame.len());
         let (stack, entry) = (BASE + STACK_TOP, BASE + ENTRY);
