@@ -136,7 +136,9 @@ fn build_stage(out: &Path) -> io::Result<()> {
 /// Scripts for the linker: where it looks for a shared library, it finds the order to take the archive.
 fn write_scripts(out: &Path) -> io::Result<()> {
     for (shared, archive) in LIBRARIES {
-        let script = format!("INPUT(-l:lib{archive}.a)\n");
+        // libc.a needs the compiler's libraries. GNU ld, the default before Rust 1.90, does not search
+        // earlier archives again.
+        let script = format!("GROUP(-l:lib{archive}.a -l:libgcc.a -l:libgcc_eh.a)\n");
         fs::write(out.join(format!("lib{shared}.so")), script)?;
     }
     fs::write(out.join("no-unwind.ld"), NO_UNWINDING)

@@ -147,12 +147,12 @@ fn table(head: &Head) -> String {
             );
             continue;
         }
-        let what = match file.what {
-            Single::Unlinked { .. } if let Some(first) = file.contents_of => {
-                format!("{path}, the same file as {first}")
+        let what = match (&file.what, file.contents_of) {
+            (Single::Unlinked { .. }, Some(first)) => format!("{path}, the same file as {first}"),
+            (Single::Unlinked { bytes }, None) => {
+                format!("{path}, {bytes} bytes stored in the checkpoint")
             }
-            Single::Unlinked { bytes } => format!("{path}, {bytes} bytes stored in the checkpoint"),
-            Single::Special => format!("{path}, or inherited from mosrun on restart"),
+            (Single::Special, _) => format!("{path}, or inherited from mosrun on restart"),
             _ => path,
         };
         lines += &row(file.fd, file.flags, file.position, &what);

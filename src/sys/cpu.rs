@@ -1,6 +1,6 @@
 //! What this CPU can do, as far as a moving process must care.
 
-use std::arch::x86_64::{__cpuid, __cpuid_count, _xgetbv};
+use std::arch::x86_64::{__cpuid_count, _xgetbv, CpuidResult};
 
 /// The most that an XSAVE area may take.
 pub const MAX_XSAVE: usize = 65536;
@@ -42,14 +42,20 @@ const PLACES: [(u32, u32, Reg); FEATURE_WORDS] = [
     (0x8000_0008, 0, Reg::Ebx),
 ];
 
+#[allow(unused_unsafe, reason = "the intrinsic is unsafe in Rust 1.88")]
+fn cpuid(leaf: u32, subleaf: u32) -> CpuidResult {
+    // SAFETY: every x86-64 CPU has the instruction.
+    unsafe { __cpuid_count(leaf, subleaf) }
+}
+
 /// CPUID's words about instructions, all bits as they are: leaf 1 (ECX), 7 (EBX, ECX, EDX), 7.1 (EAX, EDX), 0xd.1 (EAX), 0x80000001
 /// (ECX, EDX) and 0x80000008 (EBX). A word that this CPU does not have is 0.
 pub fn feature_words() -> [u32; FEATURE_WORDS] {
     PLACES.map(|(leaf, subleaf, reg)| {
-        if __cpuid(leaf & 0x8000_0000).eax < leaf || subleaf > last_subleaf(leaf) {
+        if cpuid(leaf & 0x8000_0000, 0).eax < leaf || subleaf > last_subleaf(leaf) {
             return 0;
         }
-        let found = __cpuid_count(leaf, subleaf);
+        let found = cpuid(leaf, subleaf);
         match reg {
             Reg::Eax => found.eax,
             Reg::Ebx => found.ebx,
@@ -62,7 +68,7 @@ pub fn feature_words() -> [u32; FEATURE_WORDS] {
 /// Leaf 7 says itself how many subleaves it has; of the others those that are asked for exist with the leaf.
 fn last_subleaf(leaf: u32) -> u32 {
     match leaf {
-        7 => __cpuid_count(7, 0).eax,
+        7 => cpuid(7, 0).eax,
         _ => u32::MAX,
     }
 }
@@ -77,7 +83,7 @@ pub fn fsgsbase_allowed() -> bool {
 /// Where a component of the uncompacted XSAVE area begins; 0: this CPU does not have it.
 pub fn component_offset(component: u32) -> u32 {
     match has_xsave() && xfeatures() & (1 << component) != 0 {
-        true => __cpuid_count(LEAF_XSAVE, component).ebx,
+        true => cpuid(LEAF_XSAVE, component).ebx,
         false => 0,
     }
 }
@@ -86,7 +92,7 @@ pub fn component_offset(component: u32) -> u32 {
 pub fn xsave_size() -> usize {
     // CPUID traps in a virtual machine.
     static SIZE: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| match has_xsave() {
-        true => (__cpuid_count(LEAF_XSAVE, 0).ecx as usize).clamp(LEGACY, MAX_XSAVE),
+        true => (cpuid(LEAF_XSAVE, 0).ecx as usize).clamp(LEGACY, MAX_XSAVE),
         false => LEGACY,
     });
     *SIZE
@@ -96,7 +102,7 @@ pub fn xsave_size() -> usize {
 pub fn standard_size(components: u64) -> usize {
     let extended = (2..63).filter(|component| components & (1 << component) != 0 && has_xsave());
     let ends = extended.map(|component| {
-        let leaf = __cpuid_count(LEAF_XSAVE, component);
+        let leaf = cpuid(LEAF_XSAVE, component);
         (leaf.eax + leaf.ebx) as usize
     });
     ends.max().unwrap_or(LEGACY).max(LEGACY)
@@ -119,8 +125,7 @@ fn xgetbv0() -> u64 {
 
 pub(crate) fn has_xsave() -> bool {
     // The library remembers it: in a virtual machine each CPUID is a trap.
-    std::arch::is_x86_feature_detected!("xsave")
-        || __cpuid_count(LEAF_FEATURES, 0).ecx & OSXSAVE != 0
+    std::arch::is_x86_feature_detected!("xsave") || cpuid(LEAF_FEATURES, 0).ecx & OSXSAVE != 0
 }
 
 /// Takes all components but these out of an XSAVE area in the standard format, as if they were in their initial state.
