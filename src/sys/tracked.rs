@@ -270,6 +270,12 @@ pub fn copy_of_descriptor(pid: i32, fd: i32) -> io::Result<OwnedFd> {
     lent::traces(pid, || get().map(process::owned), drop)
 }
 
+/// Whether `/proc` conceals the fds and exit status of a process, as of one that is not dumpable.
+pub(crate) fn is_concealed(pid: i32) -> bool {
+    std::fs::read_link(format!("/proc/{pid}/exe"))
+        .is_err_and(|it| it.kind() == io::ErrorKind::PermissionDenied)
+}
+
 /// Whether the kernel is too old for [`copy_of_descriptor`] in the present state of this process.
 pub(crate) fn lacks_fd_access(pid: i32) -> bool {
     let tid = procfs::living(pid);

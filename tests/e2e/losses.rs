@@ -28,6 +28,13 @@ fn a_shell_never_takes_incomplete_output_for_complete() {
 }
 
 #[test]
+fn no_intermediate_process_hides_a_loss() {
+    let data = source("losses");
+    let script = format!("data={data:?}; . $data/common.sh; . $data/wrappers.sh");
+    scripts::for_all_users(2, &script);
+}
+
+#[test]
 fn a_program_may_handle_the_loss_of_its_child() {
     run("handled", "2", &[]);
 }

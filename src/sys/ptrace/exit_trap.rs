@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::waits::wait_stopped;
+use super::waits::{wait_stopped, zombie_status};
 use super::{Running, Stopped};
 use crate::sys::abi::{EINTR, ERESTARTNOHAND, SYS_CLOSE};
 use crate::sys::ids::Pid;
@@ -135,6 +135,11 @@ impl Guard {
     /// Does nothing if the process is stopped or has a tracer.
     pub(crate) fn set(&self) {
         arm(self.0.0);
+    }
+
+    /// The wait status of the process, if it has ended in the trap.
+    pub(crate) fn status(&self) -> Option<i32> {
+        zombie_status(self.0.0)
     }
 }
 

@@ -84,6 +84,19 @@ pub(super) fn wait_stopped(pid: i32, flags: i32) -> io::Result<Option<Status>> {
     Ok((who != 0).then(|| Status::decode((code << 8) | 0x7f)))
 }
 
+/// The wait status of a zombie that this process traces or has as a child. It stays a zombie.
+pub(super) fn zombie_status(pid: i32) -> Option<i32> {
+    let flags = libc::WEXITED | libc::WNOHANG | libc::WNOWAIT;
+    let info = report(libc::P_PID, pid, flags).ok()?;
+    // SAFETY: `waitid` has filled the child's fields, or left zeros.
+    let code = unsafe { info.si_status() };
+    match info.si_code {
+        libc::CLD_EXITED => Some(code << 8),
+        libc::CLD_KILLED | libc::CLD_DUMPED => Some(code),
+        _ => None,
+    }
+}
+
 /// What `waitid` tells; zeros if that is nothing.
 fn report(kind: libc::idtype_t, pid: i32, flags: i32) -> io::Result<libc::siginfo_t> {
     loop {

@@ -122,18 +122,15 @@ impl Warden {
         };
         let (command, harm) = (&watch.failure.command, watch.failure.harm);
         let who = format!("process {pid} ({})", watch.name);
-        match watch.has_failed() {
-            Some(false) => {}
-            Some(true) if !command.members().is_empty() => {
-                self.kill_command(
-                    command,
-                    &format!("{who} has failed after the loss, and {harm}"),
-                );
-            }
-            _ => {
-                let text = format!("{who} may have failed after the loss; if so, {harm}");
-                tell_user(&self.tree, pid, &text);
-            }
+        let verb = match watch.has_failed() {
+            Some(false) => return,
+            Some(true) => "has failed",
+            None => "may have failed",
+        };
+        let why = format!("{who} {verb} after the loss, and {harm}");
+        match command.members().is_empty() {
+            true => tell_user(&self.tree, pid, &why),
+            false => self.kill_command(command, &why),
         }
     }
 

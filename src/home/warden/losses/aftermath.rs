@@ -5,14 +5,14 @@ use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
 use super::command::{Command, runs_commands};
-use super::pipelines::unchecked_output;
+use super::pipelines::{unchecked_output, visible_lineage};
 use super::programs::is_shell;
 use super::recipes;
 use super::stall::{Stall, State, Usage, Verdict};
 use super::waits::Waits;
 use super::watch::{Failure, Harm, Watch};
 use crate::home::mover::recovery::Protection;
-use crate::home::warden::tree::{Process, Tree, children_of, lineage, next_scan};
+use crate::home::warden::tree::{Process, Tree, children_of, next_scan};
 use crate::sys::ids::Pid;
 use crate::sys::ptrace::exit_trap;
 use crate::sys::timeout::scaled;
@@ -47,7 +47,7 @@ impl Aftermath {
     /// Call while `pid` still has its fds. Returns what must be killed with it.
     pub(crate) fn on_loss(&mut self, tree: &Tree, pid: Pid) -> Option<Failure> {
         let is_inside = |it: &Pid| *it == pid || tree.is_alive(*it);
-        let mut lineage = Vec::from_iter(lineage(pid).take_while(is_inside));
+        let mut lineage = Vec::from_iter(visible_lineage(pid).take_while(is_inside));
         let mut failures = self.pipeline_failures(tree, &lineage);
         // An interactive shell that a recipe has started outlives its commands too.
         if let Some(index) = lineage

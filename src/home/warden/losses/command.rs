@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
-use super::pipelines::unchecked_output;
+use super::pipelines::{unchecked_output, visible_lineage};
 use super::programs::{arguments, is_build_tool, is_shell};
 use crate::home::warden::tree::{Tree, children_of, lineage};
 use crate::sys::ids::Pid;
@@ -58,7 +58,7 @@ impl Command {
     /// What must be killed if the output of `pid` is cut short: the script that has made the pipe, and
     /// the build of which that is a recipe. Any other caller gets the script's status, and may retry.
     pub(super) fn around_writer(tree: &Tree, inherited: &[String], pid: Pid) -> Command {
-        let pairs = lineage(pid).zip(lineage(pid).skip(1));
+        let pairs = visible_lineage(pid).zip(visible_lineage(pid).skip(1));
         pairs
             .take_while(|&(_, parent)| tree.is_alive(parent) && !runs_commands(parent))
             .find(|&(child, parent)| {

@@ -6,14 +6,20 @@
 use super::programs::is_shell;
 use crate::home::warden::tree::{Tree, lineage};
 use crate::sys::ids::{Fd, Pid};
-use crate::sys::procfs;
+use crate::sys::{procfs, tracked};
+
+/// `pid`, followed by those of its ancestors that can be inspected. Any other can be neither examined
+/// nor watched, so it is taken to pass on its output and the failure of its child.
+pub(super) fn visible_lineage(pid: Pid) -> impl Iterator<Item = Pid> {
+    lineage(pid).filter(move |it| *it == pid || !tracked::is_concealed(it.0))
+}
 
 /// The fd with which `pid` writes to a pipe that a shell of the job has made for its output.
 /// `inherited` has the names of the pipes that the job was started with.
 pub(super) fn unchecked_output(tree: &Tree, inherited: &[String], pid: Pid) -> Option<Fd> {
-    let shells = lineage(pid).skip(1);
+    let shells = visible_lineage(pid).skip(1);
     let shells = Vec::from_iter(shells.take_while(|it| tree.is_alive(*it) && is_shell(*it)));
-    let caller = lineage(pid)
+    let caller = visible_lineage(pid)
         .nth(shells.len() + 1)
         .filter(|it| tree.is_alive(*it));
     if caller.is_some_and(|it| is_substituted(pid, it)) {

@@ -87,12 +87,17 @@ impl Watch {
         self.pidfd.as_raw_fd()
     }
 
-    /// Before Linux 6.15, this is unknown for a process that exited while it had another tracer.
+    /// This can be unknown if the process had no trap, as when it had another tracer.
     pub(crate) fn has_failed(&self) -> Option<bool> {
-        let zombie = procfs::stat(self.failure.pid.0)
-            .ok()
-            .filter(procfs::Stat::is_over);
-        let status = exit::status_of(&self.pidfd).or(zombie.map(|it| it.exit_status))?;
+        let Pid(pid) = self.failure.pid;
+        // A program that passes a fatal signal on may first make itself undumpable. `/proc` then shows 0.
+        let shown = || {
+            let zombie = procfs::stat(pid).ok().filter(procfs::Stat::is_over)?;
+            // A process that has just been reaped does not count as concealed.
+            (!tracked::is_concealed(pid) && procfs::stat(pid).is_ok()).then_some(zombie.exit_status)
+        };
+        let status =
+            (self.trap.status().or_else(shown)).or_else(|| exit::status_of(&self.pidfd))?;
         // After SIGPIPE, the reader has had all that it wanted.
         let is_harmless = matches!(status, 0 | libc::SIGPIPE)
             || self.failure.is_harmless_if_killed && libc::WIFSIGNALED(status);
