@@ -4,7 +4,7 @@
 //! The tracer is a thread of its own, because its exit detaches without stopping the process.
 //! [`Running::seize`] removes the trap, so other tracers in this process need not know of it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -13,19 +13,28 @@ use std::time::Duration;
 
 use super::waits::{wait_stopped, zombie_status};
 use super::{Running, Stopped};
-use crate::sys::abi::{EINTR, ERESTARTNOHAND, SYS_CLOSE};
+use crate::sys::abi::{EINTR, ERESTARTNOHAND, SYS_CLOSE, SYS_EXIT_GROUP};
 use crate::sys::ids::Pid;
 use crate::sys::status::Status;
-use crate::sys::{ancestry, process, procfs, tracked};
+use crate::sys::{ancestry, process, procfs, tracked, unix};
 
 /// By pid. An entry stays while its trap has made way for another tracer.
 static TRAPS: Mutex<BTreeMap<i32, Option<Trap>>> = Mutex::new(BTreeMap::new());
 /// The processes whose traps take precedence over optional tracing.
-static ESSENTIAL: Mutex<BTreeSet<Pid>> = Mutex::new(BTreeSet::new());
+static ESSENTIAL: Mutex<BTreeMap<Pid, OnFailure>> = Mutex::new(BTreeMap::new());
 /// The process that has set traps. Its forked children must not take the lock.
 static OWNER: AtomicI32 = AtomicI32::new(0);
 /// The process that was last passed to [`set`].
 static TARGET: AtomicI32 = AtomicI32::new(0);
+
+/// What happens when a process exits with a status other than 0.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnFailure {
+    Exit,
+    /// It dies of `SIGKILL` instead. Its main thread stops at each syscall for that; the exit of another
+    /// thread is not seen in time.
+    Kill,
+}
 
 struct Trap {
     pid: i32,
@@ -36,12 +45,13 @@ struct Trap {
 }
 
 impl Trap {
-    fn new(pid: i32) -> Option<Trap> {
+    fn new(pid: i32, on_failure: OnFailure) -> Option<Trap> {
         let ((requests, inbox), (outbox, replies)) = (channel(), channel());
         let trace = move || {
-            let mut is_tracing = Running::attach(pid, 0).is_ok();
+            let mut is_tracing = Running::attach(pid, 0)
+                .is_ok_and(|it| on_failure == OnFailure::Exit || it.interrupt().is_ok());
             while is_tracing && outbox.send(process::gettid()).is_ok() && inbox.recv().is_ok() {
-                is_tracing = pass_signal(pid).unwrap_or_else(|_| tracked::ends(pid));
+                is_tracing = resume(pid, on_failure).unwrap_or_else(|_| tracked::ends(pid));
             }
         };
         let thread = std::thread::Builder::new().name("exit-trap".to_owned());
@@ -65,15 +75,25 @@ impl Trap {
 }
 
 /// Returns false for a job control stop, which must not appear as a tracing stop.
-fn pass_signal(pid: i32) -> io::Result<bool> {
+fn resume(pid: i32, on_failure: OnFailure) -> io::Result<bool> {
+    // Its requests fail only if it has just been killed.
+    let task = Stopped::known(pid);
     let signo = match wait_stopped(pid, libc::WNOHANG)? {
         None => return Ok(true),
         Some(Status::GroupStop(_)) => return Ok(false),
+        Some(Status::SyscallStop) => {
+            let is_failing = task.regs().is_ok_and(|it| {
+                it.is_64_bit() && it.orig_rax == SYS_EXIT_GROUP && it.rdi as u8 != 0
+            });
+            if is_failing {
+                unix::kill(pid, libc::SIGKILL)?;
+            }
+            let _ = task.cont_to_syscall();
+            return Ok(true);
+        }
         Some(Status::SignalStop(signo)) => signo,
         Some(_) => 0,
     };
-    // These fail only if it has just been killed.
-    let task = Stopped::known(pid);
     // Even an ignored signal interrupts a traced thread. Only a handler may cause `EINTR`.
     if let Ok(mut regs) = task.regs()
         && regs.rax as i64 == -i64::from(EINTR)
@@ -83,7 +103,10 @@ fn pass_signal(pid: i32) -> io::Result<bool> {
         regs.rax = -ERESTARTNOHAND as u64;
         let _ = task.set_regs(&regs);
     }
-    let _ = task.cont(signo);
+    let _ = match on_failure {
+        OnFailure::Exit => task.cont(signo),
+        OnFailure::Kill => task.pass_to_syscall(signo),
+    };
     Ok(true)
 }
 
@@ -91,19 +114,20 @@ fn lock() -> MutexGuard<'static, BTreeMap<i32, Option<Trap>>> {
     TRAPS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn essential() -> MutexGuard<'static, BTreeSet<Pid>> {
+fn essential() -> MutexGuard<'static, BTreeMap<Pid, OnFailure>> {
     ESSENTIAL.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn arm(pid: i32) {
     OWNER.store(process::pid(), Ordering::SeqCst);
+    let on_failure = essential().get(&Pid(pid)).copied();
     let mut traps = lock();
     let trap = traps.entry(pid).or_default();
     if trap.is_none()
         && procfs::status(pid).is_ok_and(|it| it.tracer == 0)
         && procfs::stat(pid).is_ok_and(|it| !b"TZ".contains(&it.state))
     {
-        *trap = Trap::new(pid);
+        *trap = Trap::new(pid, on_failure.unwrap_or(OnFailure::Exit));
     }
 }
 
@@ -127,8 +151,9 @@ pub(crate) fn remove() {
 pub(crate) struct Guard(Pid);
 
 impl Guard {
-    pub(crate) fn new(pid: Pid, is_essential: bool) -> Guard {
-        essential().extend(is_essential.then_some(pid));
+    /// With `essential`, the trap takes precedence over optional tracing.
+    pub(crate) fn new(pid: Pid, essential: Option<OnFailure>) -> Guard {
+        self::essential().extend(essential.map(|it| (pid, it)));
         Guard(pid)
     }
 
@@ -151,7 +176,7 @@ impl Drop for Guard {
 }
 
 pub(crate) fn is_essential(pid: Pid) -> bool {
-    essential().contains(&pid)
+    essential().contains_key(&pid)
 }
 
 /// Returns false if `pid` is available for optional tracing.
@@ -163,7 +188,7 @@ pub(crate) fn is_set(Pid(pid): Pid) -> bool {
     lock().get(&pid).is_some_and(Option::is_some)
 }
 
-/// Call after each `SIGCHLD`: a process waits for this to receive a signal.
+/// Call after each `SIGCHLD`: a process waits for this to receive a signal, or to make a traced syscall.
 pub(crate) fn serve() {
     let has_ended = |it: &mut Trap| it.requests.send(()).is_err() || it.replies.recv().is_err();
     for trap in lock().values_mut().filter_map(|it| it.take_if(has_ended)) {

@@ -26,7 +26,20 @@ deletes 143 'echo $(shell tool) >$@'
 printf 'inner:\n\ttool >$@\n' >inner.mk
 deletes 143 'touch $@\n\t$(MAKE) -f inner.mk'
 [ ! -e inner ] || fail "the inner target is kept"
+# With -k, the other targets are built whatever runs the recipe. With -i, make would keep the target.
+keeps_going() { rm -f other; deletes 2 "$1" -k target other; [ -e other ] || fail "$case: make -k has not continued"; }
+keeps_going 'perl driver $@'
+keeps_going 'perl timer $@'
+keeps_going 'tool >$@ || exit 1'
+keeps_going 'touch $@\n\t$(MAKE) -f inner.mk'
+deletes 143 'tool >$@' -i
+# gcc keeps its output if a pass is killed.
+needs gcc
+printf '#!/bin/sh\necho cut >target; exec tool\n' >pass; chmod +x pass; : >empty.c
+deletes 143 'gcc -wrapper ./pass -c -o $@ empty.c'
+keeps_going 'gcc -wrapper ./pass -c -o $@ empty.c'
 
+completes 'tool >$@ || tool >$@' -k
 completes 'tool >$@ || tool >$@'
 completes "perl -e '1 while system q(tool >\$@)'; echo done"
 

@@ -14,7 +14,7 @@ use super::watch::{Failure, Harm, Watch};
 use crate::home::mover::recovery::Protection;
 use crate::home::warden::tree::{Process, Tree, children_of, next_scan};
 use crate::sys::ids::Pid;
-use crate::sys::ptrace::exit_trap;
+use crate::sys::ptrace::exit_trap::{self, OnFailure};
 use crate::sys::timeout::scaled;
 use crate::sys::{procfs, tracked};
 
@@ -96,6 +96,7 @@ impl Aftermath {
                 command: Command::around_writer(tree, &self.inherited, pid),
                 harm: Harm::Output,
                 is_harmless_if_killed: false,
+                on_failure: OnFailure::Exit,
             })
         };
         lineage.iter().filter_map(failure).collect()

@@ -38,14 +38,6 @@ pub(super) fn is_shell(pid: Pid) -> bool {
     is_one_of(pid, &SHELLS)
 }
 
-/// These delete their output file when one of their passes fails. The name may begin with a target.
-pub(super) fn is_compiler_driver(pid: Pid) -> bool {
-    let name = name(pid);
-    let stem = name.trim_end_matches(|it: char| it.is_ascii_digit() || ".-".contains(it));
-    let last = stem.rsplit('-').next().unwrap_or_default();
-    ["cc", "c++", "gcc", "g++", "gfortran", "clang", "clang++"].contains(&last)
-}
-
 pub(super) fn is_make(pid: Pid) -> bool {
     is_one_of(pid, &["make", "gmake"])
 }

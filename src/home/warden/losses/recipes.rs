@@ -8,10 +8,10 @@ use std::path::Path;
 
 use super::command::Command;
 use super::pipelines::captured_output;
-use super::programs::{arguments, is_build_tool, is_compiler_driver, is_make, is_shell};
+use super::programs::{arguments, is_build_tool, is_make, is_shell};
 use super::watch::{Failure, Harm};
 use crate::sys::ids::Pid;
-use crate::sys::tracked;
+use crate::sys::ptrace::exit_trap::OnFailure;
 
 /// A script needs one of these words, or one of the operators, to handle a failure.
 const KEYWORDS: [&str; 14] = [
@@ -42,8 +42,11 @@ pub(super) fn failures(lineage: &[Pid]) -> Vec<Failure> {
         let pid = callers
             .rfind(|it| may_handle_failure(*it))
             .unwrap_or(lineage[0]);
+        let flags = make_flags(recipe);
         // make captures only the output of `$(shell ...)`, whose status it ignores.
-        let deletes_if_killed = is_make(tool) && captured_output(tool, recipe).is_none();
+        let deletes_if_killed =
+            is_make(tool) && !flags.contains('i') && captured_output(tool, recipe).is_none();
+        let is_harmless_if_killed = deletes_if_killed && pid == recipe;
         let victim = if deletes_if_killed && pid != recipe {
             recipe
         } else {
@@ -54,24 +57,35 @@ pub(super) fn failures(lineage: &[Pid]) -> Vec<Failure> {
             output: captured_output(tool, pid),
             command: Command::led_by(&[victim]),
             harm: Harm::Target,
-            is_harmless_if_killed: deletes_if_killed && pid == recipe,
+            is_harmless_if_killed,
+            // Without `-k`, the failure ends the build anyway.
+            on_failure: match is_harmless_if_killed && flags.contains('k') {
+                true => OnFailure::Kill,
+                false => OnFailure::Exit,
+            },
         }
     };
     let tools = (1..lineage.len()).filter(|index| is_build_tool(lineage[*index]));
-    let needs_help =
-        |index: &usize| *index == 1 || !deletes_own_target(lineage[index - 1], lineage[*index]);
-    tools.filter(needs_help).map(failure).collect()
+    tools.map(failure).collect()
 }
 
-/// Whether a recipe is only a compiler whose standard output is the build's.
-fn deletes_own_target(recipe: Pid, tool: Pid) -> bool {
-    let output = |Pid(pid)| tracked::file_of(pid, libc::STDOUT_FILENO).ok();
-    is_compiler_driver(recipe) && output(recipe) == output(tool)
+fn environment(pid: Pid) -> String {
+    let bytes = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// The single-letter options of a recipe's make. They are the first word of `MAKEFLAGS`, which
+/// starts with a space if there are none.
+fn make_flags(recipe: Pid) -> String {
+    let environment = environment(recipe);
+    let mut variables = environment.split('\0');
+    let flags = variables.find_map(|it| it.strip_prefix("MAKEFLAGS=")?.split(' ').next());
+    let letters = flags.filter(|it| it.bytes().all(|it| it.is_ascii_alphabetic()));
+    letters.unwrap_or_default().to_owned()
 }
 
 fn may_handle_failure(pid: Pid) -> bool {
-    let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-    let environment = String::from_utf8_lossy(&environment);
+    let environment = environment(pid);
     let is_bash = arguments(pid)
         .first()
         .is_some_and(|it| it.ends_with("bash"));

@@ -6,7 +6,7 @@ use std::{fmt, io};
 use super::command::Command;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::job::exit;
-use crate::sys::ptrace::exit_trap;
+use crate::sys::ptrace::exit_trap::{self, OnFailure};
 use crate::sys::{process, procfs, tracked};
 
 /// What would happen if a failure were left to the job.
@@ -34,6 +34,8 @@ pub(crate) struct Failure {
     pub harm: Harm,
     /// Its parent prevents the harm if it dies of a signal.
     pub is_harmless_if_killed: bool,
+    /// [`OnFailure::Kill`] makes use of that, and so spares `command`.
+    pub on_failure: OnFailure,
 }
 
 /// Until this is dropped, neither the parent nor the reader sees the end of the process.
@@ -56,11 +58,12 @@ impl Watch {
                 .ok()
                 .zip(procfs::descriptor(pid, fd).ok())
         };
+        // Where there is a pipe, it delays the reader even without the trap.
+        let is_essential = failure.output.is_none() || failure.on_failure == OnFailure::Kill;
         Ok(Watch {
             name: procfs::comm(pid)?,
             pidfd: process::pidfd_open(pid)?,
-            // Where there is a pipe, it delays the reader even without the trap.
-            trap: exit_trap::Guard::new(failure.pid, failure.output.is_none()),
+            trap: exit_trap::Guard::new(failure.pid, is_essential.then_some(failure.on_failure)),
             pipe: failure.output.and_then(copy),
             was_closed: false,
             failure,
