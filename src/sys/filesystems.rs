@@ -1,12 +1,14 @@
 //! Operations on whole filesystems.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::fs;
 use std::mem::offset_of;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::sync::Mutex;
 
-use rustix::fs::StatFs;
+use rustix::fs::{AtFlags, StatFs, StatxFlags};
 
 use super::errno::check;
 use super::mem::word64;
@@ -96,12 +98,66 @@ pub(crate) fn bind_mounts() -> Vec<(PathBuf, PathBuf)> {
 pub(crate) const STATFS_LEN: usize = 120;
 pub(crate) const PROCFS: u64 = libc::PROC_SUPER_MAGIC as u64;
 
+const CEPH: u64 = 0x00c3_6400;
+const GPFS: u64 = 0x4750_4653;
+const LUSTRE: u64 = 0x0bd0_0bd0;
+const NFS: u64 = libc::NFS_SUPER_MAGIC as u64;
+
+/// Whether the filesystem of each device [`Filesystem::has_lagging_status`].
+#[derive(Default)]
+pub(crate) struct LaggingDevices(Mutex<BTreeMap<u64, bool>>);
+
+impl LaggingDevices {
+    /// `None` if the filesystem must be asked. One on a block device has no server.
+    pub(crate) fn get(&self, device: u64) -> Option<bool> {
+        match libc::major(device) {
+            0 => self.0.lock().ok()?.get(&device).copied(),
+            _ => Some(false),
+        }
+    }
+
+    pub(crate) fn insert(&self, device: u64, filesystem: Filesystem) -> bool {
+        if let Ok(mut known) = self.0.lock() {
+            known.insert(device, filesystem.has_lagging_status());
+        }
+        filesystem.has_lagging_status()
+    }
+}
+
+/// The status of a file that a process has opened. Unlike that from stat(2), it is never older than the
+/// contents that the process sees, and so can identify them.
+pub(crate) fn current_status(path: &str) -> std::io::Result<fs::Metadata> {
+    static DEVICES: LaggingDevices = LaggingDevices(Mutex::new(BTreeMap::new()));
+    let status = fs::metadata(path)?;
+    let may_lag = match DEVICES.get(status.dev()) {
+        Some(known) => known,
+        None => DEVICES.insert(status.dev(), Filesystem::from(rustix::fs::statfs(path)?)),
+    };
+    if !may_lag {
+        return Ok(status);
+    }
+    // This updates the kernel's cache.
+    let (flags, fields) = (AtFlags::STATX_FORCE_SYNC, StatxFlags::BASIC_STATS);
+    rustix::fs::statx(rustix::fs::CWD, path, flags, fields)?;
+    fs::metadata(path)
+}
+
 /// The type and mount flags in a `struct statfs`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Filesystem {
     pub(crate) kind: u64,
     flags: u64,
     has_blocks: bool,
+}
+
+impl From<StatFs> for Filesystem {
+    fn from(status: StatFs) -> Filesystem {
+        Filesystem {
+            kind: status.f_type as u64,
+            flags: status.f_flags as u64,
+            has_blocks: status.f_blocks > 0,
+        }
+    }
 }
 
 impl Filesystem {
@@ -114,12 +170,7 @@ impl Filesystem {
     }
 
     pub(crate) fn of(file: &fs::File) -> std::io::Result<Filesystem> {
-        let status = rustix::fs::fstatfs(file)?;
-        Ok(Filesystem {
-            kind: status.f_type as u64,
-            flags: status.f_flags as u64,
-            has_blocks: status.f_blocks > 0,
-        })
+        Ok(rustix::fs::fstatfs(file)?.into())
     }
 
     pub(crate) fn follows_links(self) -> bool {
@@ -155,16 +206,18 @@ impl Filesystem {
     /// the storage. A FUSE server can refuse anything.
     pub(crate) fn accepts_any_write(self) -> bool {
         const BEEGFS: u64 = 0x1983_0326;
-        const CEPH: u64 = 0x00c3_6400;
-        const GPFS: u64 = 0x4750_4653;
-        const LUSTRE: u64 = 0x0bd0_0bd0;
-        const NFS: u64 = libc::NFS_SUPER_MAGIC as u64;
         self.is_local() || [NFS, BEEGFS, CEPH, GPFS, LUSTRE].contains(&self.kind)
     }
 
     /// Whether it stores ordinary files that other machines may change. Generated files take no space.
     pub(crate) fn is_shared(self) -> bool {
         self.has_blocks && !self.is_local()
+    }
+
+    /// Whether an open may give a file's new contents while stat(2) still reports its old status, as with
+    /// the attribute cache of FUSE. The listed filesystems revalidate both.
+    fn has_lagging_status(self) -> bool {
+        !self.is_local() && ![NFS, CEPH, GPFS, LUSTRE].contains(&self.kind)
     }
 
     pub(crate) fn is_automounter(self) -> bool {

@@ -35,6 +35,12 @@ pub(crate) fn is_stacked(file: &File) -> io::Result<bool> {
     Ok([libc::OVERLAYFS_SUPER_MAGIC, libc::FUSE_SUPER_MAGIC].contains(&fstatfs(file)?.f_type))
 }
 
+/// Whether another machine's write can be visible before any status shows it. A FUSE server may report
+/// what it likes; MooseFS sets the times about a second after the writer's close.
+pub(crate) fn may_change_unseen(file: &File) -> bool {
+    !fstatfs(file).is_ok_and(|it| it.f_type != libc::FUSE_SUPER_MAGIC)
+}
+
 /// Whether the first store through a new mapping always updates the change time.
 pub(crate) fn stores_update_ctime(file: &File) -> bool {
     fstatfs(file).is_ok_and(|it| it.f_type != libc::TMPFS_MAGIC)

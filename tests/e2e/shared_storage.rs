@@ -69,3 +69,28 @@ fn another_file_with_the_same_path_and_status_is_not_used() {
 fn a_hung_mount_is_bypassed() {
     run("ln -s data served", "check_stopped large software");
 }
+
+/// An open discards the cached contents of a file, but its cached status stays valid.
+#[test]
+fn a_new_mapping_or_program_has_the_contents_that_an_open_gives() {
+    let script = r#"
+        export NEW=$PWD/2
+        for version in 1 2; do
+            mkdir $version; head -c 1100000 /dev/zero | tr '\0' $version | tee $version/{shared,backdated} >$version/private
+            echo "char pad[400000] = {1}; int main(void) { return $version; }" >main.c
+            gcc -o $version/program main.c && gcc -shared -fPIC -o $version/library main.c || fail gcc
+            cp $version/program $version/started
+        done
+        mv 1 data; chmod a-w data/private; touch -d @1000000000.5 data/*
+        client() { exec bindfs -f --ctime-from-mtime -o attr_timeout=999,entry_timeout=999$ro data $1; }
+        # On a writable mount, a read invalidates the cached access time, and with it the status.
+        attach other; ro=,ro; attach shared; attach_home
+        for name in shared backdated private library program started; do
+            place="mosrun -L -2"; [ $name != started ] || place=
+            seen=$(at_home $place $python ${job%/*}/replaced.py $name)
+            [ "$seen" = "1 1 1 1 2" ] || wrong="$wrong $name: $seen;"
+        done
+        [ -z "$wrong" ] || fail "$wrong"
+        "#;
+    storage::run(&["bindfs"], script);
+}

@@ -17,6 +17,7 @@ use crate::image::format::calls::{self, Calls};
 use crate::image::transfer::cached_files::{self, BUILT};
 use crate::migrate::deputy::listed::Given;
 use crate::sys::backing::Backing;
+use crate::sys::filesystems::LaggingDevices;
 use crate::sys::ids::Fd;
 use crate::sys::{abi, mount_id};
 use crate::wire::control::HomeFile;
@@ -36,7 +37,7 @@ struct Entry {
 }
 
 #[derive(Default)]
-pub struct MappedFileCache(Mutex<Vec<Entry>>);
+pub struct MappedFileCache(Mutex<Vec<Entry>>, LaggingDevices);
 
 impl MappedFileCache {
     fn with_entry<T>(&self, file: &HomeFile, access: impl FnOnce(&mut Entry) -> T) -> Option<T> {
@@ -44,6 +45,41 @@ impl MappedFileCache {
             .iter_mut()
             .find(|entry| entry.file == *file)
             .map(access)
+    }
+
+    /// Brings the status of an open file up to date, as `filesystems::current_status` does at home.
+    /// Returns false if that fails.
+    pub(super) fn refresh(
+        &self,
+        current: &mut Current,
+        fd: Fd,
+        stat: &mut FileStat,
+    ) -> io::Result<bool> {
+        let may_lag = match self.1.get(stat.dev) {
+            Some(known) => known,
+            None => {
+                // The program learns nothing from this, so cached lookups stay valid.
+                let requests = current.deputy().requests;
+                let filesystem = current.filesystem(fd)?;
+                current.deputy().requests = requests;
+                filesystem.is_none_or(|it| self.1.insert(stat.dev, it))
+            }
+        };
+        if !may_lag {
+            return Ok(true);
+        }
+        let flags = abi::AT_EMPTY_PATH | libc::AT_STATX_FORCE_SYNC as u64;
+        let [fd, flags, mask] = [fd.arg(), flags, libc::STATX_BASIC_STATS.into()].map(Given::Word);
+        let (path, room) = (Given::Text(b"\0"), Given::Room(mount_id::STATX_LEN));
+        let results = current.deputy().list(&[
+            batched(abi::SYS_STATX, [fd, path, flags, mask, room]),
+            batched(abi::SYS_FSTAT, [fd, Given::Room(FileStat::LEN)]),
+        ])?;
+        let [(0, _), (0, status)] = &results[..] else {
+            return Ok(false);
+        };
+        *stat = FileStat::parse(status);
+        Ok(true)
     }
 
     /// Whether an earlier mapping has shown this, which saves asking for the path.

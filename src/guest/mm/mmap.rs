@@ -140,12 +140,17 @@ impl Memory {
         call: &Syscall,
         mut stat: FileStat,
     ) -> io::Result<Result<Source, &'static str>> {
-        let (fd, [_, _, prot, flags, ..]) = (mapped_fd(call), call.args);
+        let (fd, [_, _, prot, flags, _, offset]) = (mapped_fd(call), call.args);
         let access = match (flags & abi::MAP_SHARED, flags & MAP_DENYWRITE) {
             (0, 0) => Access::Private,
             (0, _) => Access::Code,
             _ => Access::shared(prot),
         };
+        // The loader maps the start of a library first.
+        let is_further_segment = access == Access::Code && offset > 0;
+        if !is_further_segment && !self.cache.refresh(current, fd, &mut stat)? {
+            return Ok(Err("maps a file whose status is unknown"));
+        }
         let (mut file, mut version) = (cache_key(current, fd, &stat)?, None);
         let path = match access {
             Access::Code => String::new(),

@@ -3,7 +3,6 @@
 //! Home's kernel has executed it, so this says where all of it is. What is in its files the guest's node has, or gets; all else is here, or is fetched
 //! from its deputy.
 
-use std::fs;
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::RawFd;
@@ -27,7 +26,7 @@ use crate::image::{Area, FileArea, Kind, Logbook, Meta, MmLayout, Program, Threa
 use crate::sys::inject::Injector;
 use crate::sys::pagemap::{PAGE, Pagemap, Want};
 use crate::sys::ptrace::Stopped;
-use crate::sys::{abi, locks, mem, procfs};
+use crate::sys::{abi, filesystems, locks, mem, procfs};
 use crate::wire::control::HomeFile;
 use crate::wire::cpu::Cpu;
 use crate::wire::frame::{LIMIT, read_frame};
@@ -181,7 +180,7 @@ pub(super) fn locks_any(pid: i32, files: &[FileArea]) -> io::Result<bool> {
 
 fn home_file(pid: i32, path: &str, inode: u64) -> io::Result<HomeFile> {
     let rooted = format!("/proc/{pid}/root{path}");
-    let found = fs::metadata(&rooted)?;
+    let found = filesystems::current_status(&rooted)?;
     if found.ino() != inode {
         return Err(ImageError::FileReplaced(path.to_string()).into());
     }

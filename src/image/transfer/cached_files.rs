@@ -8,7 +8,7 @@
 //! it follows, and all of it    ─────▶
 //! ```
 
-use std::fs::{self, File, Metadata};
+use std::fs::{File, Metadata};
 use std::io::{self, Read, Write};
 use std::net::Ipv4Addr;
 use std::os::unix::fs::MetadataExt;
@@ -20,7 +20,7 @@ use crate::image::capture::copies;
 use crate::image::format::areas::{self, Area, FileArea, Kind};
 use crate::image::format::error::InvalidImage;
 use crate::sys::backing::Backing;
-use crate::sys::{mem, mount_id, unseen};
+use crate::sys::{filesystems, mem, mount_id, unseen};
 use crate::wire::control::HomeFile;
 use crate::wire::frame::{LIMIT, read_frame, write_frame};
 
@@ -145,7 +145,7 @@ pub(crate) fn now() -> u64 {
 }
 
 pub(crate) fn home_file(area: &FileArea, home: Ipv4Addr) -> Option<HomeFile> {
-    let facts = fs::metadata(&area.path).ok()?;
+    let facts = filesystems::current_status(&area.path).ok()?;
     (facts.is_file() && area.is_file(&facts)).then(|| cache_key(&area.path, &facts, home))
 }
 
@@ -321,6 +321,7 @@ fn pass_on(
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::net::UnixStream;
 
     use super::*;

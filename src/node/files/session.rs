@@ -163,7 +163,10 @@ impl<'a> Session<'a> {
         file.metadata().is_ok_and(|status| {
             let is_leased = (self.uid == 0 || status.uid() == self.uid)
                 && Filesystem::of(file).is_ok_and(Filesystem::is_local);
-            is_leased || writers::is_settled(&status) && writers::stores_update_ctime(file)
+            is_leased
+                || writers::is_settled(&status)
+                    && writers::stores_update_ctime(file)
+                    && !writers::may_change_unseen(file)
         })
     }
 

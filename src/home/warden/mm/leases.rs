@@ -243,8 +243,15 @@ impl FileLeases {
     ) -> i64 {
         let (fd, knows_watches) = (Fd::from_arg(value), value as i64 & WATCHED != 0);
         let mut held = self.by_process.remove(&pid).unwrap_or_default();
-        let version = MappedFile::of_fd(pid, fd, is_shared)
-            .and_then(|mapped| self.acquire(tree, pid, mapped, &mut held.leases, limit));
+        let version = MappedFile::of_fd(pid, fd, is_shared).and_then(|mapped| {
+            let may_differ = writers::may_change_unseen(&mapped.file);
+            let version = self.acquire(tree, pid, mapped, &mut held.leases, limit)?;
+            // The host must not reuse its copy of an earlier mapping.
+            Ok(match may_differ && version != UNLEASED {
+                true => new_version() | version & WATCHED,
+                false => version,
+            })
+        });
         self.by_process.insert(pid, held);
         version
             .inspect_err(|cause| log::debug!("process {pid} maps a file {cause}"))

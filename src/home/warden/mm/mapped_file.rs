@@ -11,7 +11,7 @@ use crate::image::capture::forwarded;
 use crate::image::format::areas;
 use crate::image::transfer::cached_files;
 use crate::image::{Area, FileArea};
-use crate::sys::filesystems::Filesystem;
+use crate::sys::filesystems::{self, Filesystem};
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::writers::{self, MappedId};
 use crate::sys::{lease, openers, procfs, sharers, unix, unseen};
@@ -76,6 +76,8 @@ impl MappedFile {
             true => unseen::open_plainly(link)?,
             false => unseen::open(link)?,
         };
+        // Later checks compare the cached status, which this brings up to date.
+        filesystems::current_status(&openers::own_path(&file).to_string_lossy())?;
         let (id, path) = (writers::mapped_id(&file)?, path.to_owned());
         Ok(MappedFile {
             file,
