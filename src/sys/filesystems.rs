@@ -202,11 +202,20 @@ impl Filesystem {
         .contains(&(self.kind as i64))
     }
 
-    /// Whether a buffered write to one of its regular files fails only for lack of space, or for a fault of
-    /// the storage. A FUSE server can refuse anything.
-    pub(crate) fn accepts_any_write(self) -> bool {
-        const BEEGFS: u64 = 0x1983_0326;
-        self.is_local() || [NFS, BEEGFS, CEPH, GPFS, LUSTRE].contains(&self.kind)
+    /// Whether statfs(2) and quotactl(2) show every limit at which a buffered write fails at once. NFS
+    /// reports its limits late in any case.
+    ///
+    /// Others hide some: Btrfs, ZFS, CephFS and GPFS have quotas of their own, one target of Lustre or BeeGFS
+    /// can be full, overlayfs hides its upper filesystem, and a FUSE server can refuse anything.
+    pub(crate) fn shows_write_limits(self) -> bool {
+        [
+            libc::EXT4_SUPER_MAGIC,
+            libc::F2FS_SUPER_MAGIC,
+            libc::NFS_SUPER_MAGIC,
+            libc::TMPFS_MAGIC,
+            libc::XFS_SUPER_MAGIC,
+        ]
+        .contains(&(self.kind as i64))
     }
 
     /// Whether it stores ordinary files that other machines may change. Generated files take no space.

@@ -119,6 +119,26 @@ fn a_full_disk_fails_the_same_write() {
     run(&format!("{SMALL_DISK}{script}"));
 }
 
+/// Neither statfs(2) nor quotactl(2) shows the limit of a subvolume. The amount that fits varies.
+#[test]
+fn a_hidden_quota_fails_a_write() {
+    run(r#"
+        [ $UID = 0 ] || skip root
+        needs mkfs.btrfs btrfs
+        truncate -s 3G disk; mkfs.btrfs -q disk; mkdir m lower merged; mount -o loop disk m || skip Btrfs
+        trap 'cd $MOSIX_ROOT; umount -ql merged m' EXIT
+        limited() { btrfs -q subvolume create m/$1 && btrfs qgroup limit 8M m/$1 || fail "no quota"; }
+        btrfs quota enable m; limited plain; limited protected; limited upper
+        mkdir m/upper/{files,work}
+        mount -t overlay -o lowerdir=lower,upperdir=m/upper/files,workdir=m/upper/work none merged || skip overlayfs
+        for case in m/plain: m/protected:--survive merged:; do
+            result=$(cd ${case%:*}; mosrun ${case#*:} -L -2 $w fill 2>&1)
+            [[ $result = *"errno 122"* && $result != *lost* ]] || fail "$case: $result"
+        done
+        [ $(requests) -gt 10 ] || fail "nothing has run remotely"
+        "#);
+}
+
 /// The disk fills while the process is stopped. It rarely has no deferred writes then, and gets the error.
 const LATE_FAILURE: &str = r#"
 is_stopped() { grep -q '^State:.T' /proc/$p/status; }

@@ -40,7 +40,7 @@ impl FileState {
             && field(offset_of!(StatFs, f_flags)) & libc::ST_SYNCHRONOUS == 0;
         if !is_buffered
             || self.size_limit[0] != libc::RLIM_INFINITY
-            || !Filesystem::parse(&statfs).accepts_any_write()
+            || !Filesystem::parse(&statfs).shows_write_limits()
         {
             return 0;
         }
@@ -92,13 +92,41 @@ mod tests {
         assert_eq!(room(|it| it.size_limit[0] = 1 << 40), 0);
     }
 
+    /// The room where quotactl(2) has these results for each kind of quota, and no limits.
+    fn room_with(info: [i32; 3], quota: [i32; 2]) -> u64 {
+        let quotactl = |command: u64, _, _| {
+            let errors = match (command >> 8) as i32 {
+                libc::Q_GETINFO => &info[..],
+                libc::Q_GETQUOTA => &quota[..],
+                _ => unreachable!(),
+            };
+            -i64::from(errors[command as u8 as usize])
+        };
+        room(|it| super::super::stage::files::read_quotas(it, quotactl))
+    }
+
+    #[test]
+    fn a_quota_that_cannot_be_read_leaves_no_room() {
+        use libc::{EINVAL, ENOSYS, EPERM, ESRCH};
+        assert_ne!(room_with([ENOSYS; 3], [ENOSYS; 2]), 0);
+        assert_ne!(room_with([ESRCH, ESRCH, EINVAL], [EPERM; 2]), 0);
+        assert_ne!(room_with([0, 0, ESRCH], [0, 0]), 0);
+        // Another user's, another group's, a project's, and a seccomp filter.
+        assert_eq!(room_with([0, ESRCH, ESRCH], [EPERM, ESRCH]), 0);
+        assert_eq!(room_with([0, 0, ESRCH], [0, EPERM]), 0);
+        assert_eq!(room_with([ESRCH, ESRCH, 0], [ESRCH; 2]), 0);
+        assert_eq!(room_with([EPERM; 3], [EPERM; 2]), 0);
+    }
+
     #[test]
     fn writes_that_wait_or_may_fail_have_no_room() {
         for flag in [libc::O_DSYNC, libc::O_SYNC, libc::O_DIRECT] {
             assert_eq!(room(|it| it.flags |= i64::from(flag)), 0);
         }
         assert_eq!(room(|it| it.flags = libc::O_RDONLY.into()), 0);
-        assert_eq!(room(|it| it.statfs[0] = libc::FUSE_SUPER_MAGIC as u64), 0);
+        for kind in [libc::FUSE_SUPER_MAGIC, libc::BTRFS_SUPER_MAGIC] {
+            assert_eq!(room(|it| it.statfs[0] = kind as u64), 0);
+        }
         let flags = offset_of!(StatFs, f_flags) / 8;
         assert_eq!(room(|it| it.statfs[flags] = libc::ST_SYNCHRONOUS), 0);
     }

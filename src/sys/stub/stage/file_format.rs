@@ -83,7 +83,8 @@ pub(crate) struct FileState {
     pub flags: i64,
     pub offset: i64,
     pub statfs: [u64; 15],
-    /// A `struct if_dqblk` for the file's user, and one for its group.
+    /// A `struct if_dqblk` for the file's user, and one for its group. The first is exhausted if a quota
+    /// cannot be read.
     pub quotas: [[u64; 9]; 2],
     /// `RLIMIT_FSIZE`.
     pub size_limit: [u64; 2],

@@ -12,10 +12,16 @@ const SYS_QUOTACTL_FD: u64 = 443;
 const SEEK_CUR: u64 = 1;
 const F_GETFL: u64 = 3;
 const RLIMIT_FSIZE: u64 = 1;
-/// `QCMD(Q_GETQUOTA, USRQUOTA)`. The next number is that for a group.
+/// `QCMD(Q_GETINFO, USRQUOTA)` and `QCMD(Q_GETQUOTA, USRQUOTA)`. The next numbers are those for groups
+/// and for projects.
+const GET_USER_INFO: u64 = 0x80_0005 << 8;
 const GET_USER_QUOTA: u64 = 0x80_0007 << 8;
+const QUOTA_KINDS: usize = 3;
+const ESRCH: i64 = 3;
 const EINTR: i64 = 4;
+const EINVAL: i64 = 22;
 const ENOSPC: i64 = 28;
+const ENOSYS: i64 = 38;
 
 /// Performs the steps until one fails. Writes take their bytes from `data`, and `count` is told of those
 /// that a recovery has to remove.
@@ -74,12 +80,34 @@ fn read_cached_status(fd: u64, stat: &mut [u64; 18]) {
     (stat[1], stat[4], stat[6]) = (inode, group_and_mode & 0xffff_ffff, size);
 }
 
+/// A quota that is enabled but cannot be read counts as exhausted, which hosts of any release understand.
+/// Only root may read that of another user or of a project.
+pub fn read_quotas(state: &mut FileState, quotactl: impl Fn(u64, u64, u64) -> i64) {
+    let owners = state.owners();
+    for kind in 0..QUOTA_KINDS {
+        let mut info = [0u64; 3];
+        let result = quotactl(GET_USER_INFO + kind as u64, 0, &raw mut info as u64);
+        if matches!(-result, ESRCH | EINVAL | ENOSYS) {
+            continue;
+        }
+        let is_read = owners.get(kind).is_some_and(|owner| {
+            let quota = &raw mut state.quotas[kind] as u64;
+            quotactl(GET_USER_QUOTA + kind as u64, *owner, quota) == 0
+        });
+        if !is_read {
+            // The hard limit, the soft limit and the bytes used.
+            state.quotas[0][..3].copy_from_slice(&[1, 1, u64::MAX]);
+            return;
+        }
+    }
+}
+
 /// Only a file that `is_new` gets its whole status. Whatever a syscall cannot report stays zero.
 pub fn describe(fd: u64, is_new: bool, state: &mut FileState) {
     // SAFETY: the struct consists of integers.
     unsafe { core::ptr::write_bytes(state, 0, 1) };
     state.fd = fd;
-    // SAFETY: each of these syscalls writes only the field whose address it gets.
+    // SAFETY: each of these syscalls writes only the field or buffer whose address it gets.
     let call = |nr, a, b, c| unsafe { syscall(nr, [fd, a, b, c, 0, 0]) };
     if is_new {
         call(SYS_FSTAT, &raw mut state.stat as u64, 0, 0);
@@ -92,10 +120,9 @@ pub fn describe(fd: u64, is_new: bool, state: &mut FileState) {
     state.flags = call(SYS_FCNTL, F_GETFL, 0, 0);
     state.offset = call(FileStep::SEEK.into(), 0, SEEK_CUR, 0);
     call(SYS_FSTATFS, &raw mut state.statfs as u64, 0, 0);
-    for (kind, owner) in state.owners().into_iter().enumerate() {
-        let quota = &raw mut state.quotas[kind] as u64;
-        call(SYS_QUOTACTL_FD, GET_USER_QUOTA + kind as u64, owner, quota);
-    }
+    read_quotas(state, |command, id, to| {
+        call(SYS_QUOTACTL_FD, command, id, to)
+    });
     let args = [RLIMIT_FSIZE, &raw mut state.size_limit as u64, 0, 0, 0, 0];
     // SAFETY: it writes only that field.
     unsafe { syscall(SYS_GETRLIMIT, args) };

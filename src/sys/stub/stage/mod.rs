@@ -9,7 +9,7 @@ pub(super) mod compile;
 pub(crate) mod digest;
 pub(crate) mod file_format;
 #[cfg(any(stage, test))]
-mod files;
+pub(super) mod files;
 pub(crate) mod journal;
 pub(crate) mod lz77;
 #[cfg(any(stage, test))]
