@@ -61,7 +61,7 @@ pub(crate) fn waits(nr: u64) -> bool {
     table::find(nr).is_some_and(|row| WAITS.contains(&row.name))
 }
 
-pub(crate) const TCGETS: u64 = 0x5401;
+const TCGETS: u64 = 0x5401;
 const TIOCGWINSZ: u64 = 0x5413;
 
 fn only_looks(flags: u64) -> bool {

@@ -65,6 +65,11 @@ fn data_that_the_job_has_read_is_not_undone() {
 }
 
 #[test]
+fn output_repeats_only_on_the_users_terminal() {
+    run("terminals", "2", &[]);
+}
+
+#[test]
 fn pools_fail_without_interception_too() {
     run("no_intercept", "2", &[]);
 }

@@ -50,12 +50,13 @@ use crate::guest::rollback;
 use crate::guest::shm::{Logging, Use};
 use crate::guest::task::{Current, Medium, Task, padded};
 use crate::image::format::calls::Calls;
-use crate::image::store::journal::Mode;
+use crate::image::store::journal::{Mode, ON_TERMINAL};
 use crate::sys::abi;
 use crate::sys::ids::{Fd, Pid};
+use crate::sys::mem::word32;
 use crate::sys::stub::stage::journal::{COUNTED, LOGGED, TERMINAL};
 use crate::syscall::queue::is_queue_call;
-use crate::syscall::traces::{self, TCGETS, Trace};
+use crate::syscall::traces::{self, Trace};
 use crate::syscall::{self, Forward};
 
 /// The state of a process that is to be protected, whether it is now or not.
@@ -83,6 +84,8 @@ pub struct Protection {
     blocked: u64,
     /// Whether it is known to hold no record lock.
     is_unlocked: Option<bool>,
+    /// The session of the last terminal that it has written to, and whether that is the user's.
+    terminal: Option<(u32, bool)>,
     /// The size of the process, as the stub has it.
     size: u64,
 }
@@ -114,6 +117,7 @@ impl Protection {
             caught: 0,
             blocked: 0,
             is_unlocked: None,
+            terminal: None,
             size: 0,
         }
     }
@@ -277,9 +281,28 @@ impl Protection {
                     .filter(|_| !classify::races_with_log(current, call))
                     .map(Output::File)
             }
-            (_, fd @ Fd(1 | 2)) if is_terminal(current, fd)? => Some(Output::Terminal(fd)),
+            (_, fd @ Fd(1 | 2)) if self.is_users_terminal(current, fd)? => {
+                Some(Output::Terminal(fd))
+            }
             _ => None,
         })
+    }
+
+    /// Whether `fd` is the controlling terminal on which the job was started. Any other may be a
+    /// pseudoterminal whose output a program saves, so that must not repeat.
+    fn is_users_terminal(&mut self, current: &mut Current, fd: Fd) -> io::Result<bool> {
+        let args = padded([fd.arg(), libc::TIOCGSID]);
+        let (0, reply) = current.deputy().call_out(abi::SYS_IOCTL, args, 2, 4)? else {
+            return Ok(false);
+        };
+        let session = word32(&reply, 0);
+        if self.terminal.is_none_or(|(known, _)| known != session) {
+            let answer = current
+                .deputy()
+                .ask_warden(ON_TERMINAL, 0, session.into())?;
+            self.terminal = Some((session, answer == 1));
+        }
+        Ok(self.terminal == Some((session, true)))
     }
 
     /// How much depends on a point before this output.
@@ -349,9 +372,4 @@ fn caught_signals(task: &Task) -> u64 {
 
 fn blocked_signals(task: &Task) -> u64 {
     task.threads().iter().fold(!0, |all, it| all & it.mask())
-}
-
-fn is_terminal(current: &mut Current, fd: Fd) -> io::Result<bool> {
-    let args = padded([fd.arg(), TCGETS]);
-    Ok(current.deputy().call_out(abi::SYS_IOCTL, args, 2, 0)?.0 == 0)
 }

@@ -49,6 +49,7 @@ impl Warden {
                     .into()
             }
             journal::REOPENS => reopen_flags(pid, value as i32).map_or(-1, i64::from),
+            journal::ON_TERMINAL => self.tree.stderr().is_terminal_session(value as i32).into(),
             journal::SPACE => {
                 let room = || self.memory.room(&self.tree, pid);
                 self.journals

@@ -1,4 +1,4 @@
-//! The standard error that a job was started with.
+//! The standard error and the terminal that a job was started with.
 //!
 //! The warden does not keep it open, or the reader of a pipe would wait for a job that has closed
 //! it. It keeps an `O_PATH` fd, which identifies the file.
@@ -18,6 +18,8 @@ use crate::sys::{openers, procfs, socket, terminal, tracked};
 #[derive(Default)]
 pub(crate) struct Stderr {
     path: Option<File>,
+    /// The session of mosrun, if that had a controlling terminal.
+    terminal_session: Option<i32>,
     /// Threads that wait for room in a full pipe.
     writers: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -27,7 +29,9 @@ impl Stderr {
     pub(crate) fn of(mosrun: Pid) -> Stderr {
         let mut options = OpenOptions::new();
         options.read(true).custom_flags(libc::O_PATH);
+        let on_terminal = procfs::stat(mosrun.0).ok().filter(|it| it.terminal != 0);
         Stderr {
+            terminal_session: on_terminal.map(|it| it.session),
             path: options.open(format!("/proc/{mosrun}/fd/2")).ok(),
             writers: Mutex::default(),
         }
@@ -60,6 +64,10 @@ impl Stderr {
         while let Some(writer) = self.writers.lock().ok().and_then(|mut it| it.pop()) {
             let _ = writer.join();
         }
+    }
+
+    pub(crate) fn is_terminal_session(&self, session: i32) -> bool {
+        self.terminal_session == Some(session)
     }
 
     /// Its device and inode number.

@@ -35,8 +35,20 @@ pub(crate) const BUDGET: &str = "mosbudget";
 pub(crate) const USAGE: &str = "mosusage";
 /// The flags with which a recovery could open the file behind an fd again, after a close.
 pub(crate) const REOPENS: &str = "mosreopens";
+/// Whether the job was started in this session, and on its controlling terminal.
+pub(crate) const ON_TERMINAL: &str = "mosterminal";
 /// The requests whose reply is a number, and that may be repeated.
-pub(crate) const QUERIES: [&str; 8] = [RECOVER, MODE, SPACE, FITS, FORKS, BUDGET, USAGE, REOPENS];
+pub(crate) const QUERIES: [&str; 9] = [
+    RECOVER,
+    MODE,
+    SPACE,
+    FITS,
+    FORKS,
+    BUDGET,
+    USAGE,
+    REOPENS,
+    ON_TERMINAL,
+];
 /// Why a process is unprotected for a moment.
 pub(crate) const IN_BURST: &str = "it is in a burst of effects";
 /// The file offset of the [`FileChanges`].
