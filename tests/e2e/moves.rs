@@ -382,3 +382,25 @@ fn a_timer_has_at_most_one_pending_signal() {
     );
     playground(2, &script);
 }
+
+/// Sanitizers reserve terabytes in this way.
+#[test]
+fn a_sparse_mapping_that_exceeds_the_memory_returns_home() {
+    playground(
+        2,
+        r#"
+        cd $MOSIX_ROOT
+        [ $(cat /proc/sys/vm/overcommit_memory) != 2 ] || skip overcommit
+        mosrun -L -2 $(python) -c 'if True:
+            import mmap, os, time
+            sparse = mmap.mmap(-1, 8 << 40, mmap.MAP_PRIVATE | 0x4000)
+            sparse[5 << 40] = 42
+            os.mkdir("mapped")
+            while not os.path.exists("go"): time.sleep(0.05)
+            print(sparse[5 << 40], sparse[6 << 40])' >out & p=$!
+        until_ok test -e mapped; at_node $p 2 || fail "it is not remote"
+        move $p home; touch go
+        wait $p && [ "$(cat out)" = "42 0" ] || fail "$(cat out)"
+        "#,
+    );
+}

@@ -371,6 +371,13 @@ fn map(deputy: &mut Deputy, area: &Area) -> io::Result<()> {
         kind | abi::MAP_ANONYMOUS | abi::MAP_FIXED,
         u64::from(area.prot),
     );
-    let args = [area.start, area.len(), prot, flags, u64::MAX, 0];
-    deputy.call(abi::SYS_MMAP, args).map(drop)
+    let mut mmap = |flags| {
+        let args = [area.start, area.len(), prot, flags, u64::MAX, 0];
+        deputy.call(abi::SYS_MMAP, args).map(drop)
+    };
+    match mmap(flags) {
+        // An image does not show `MAP_NORESERVE`, which a mapping larger than home's memory needs.
+        Err(error) if error.raw_os_error() == Some(abi::ENOMEM) => mmap(flags | abi::MAP_NORESERVE),
+        result => result,
+    }
 }
