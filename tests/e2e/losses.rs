@@ -70,6 +70,11 @@ fn output_repeats_only_on_the_users_terminal() {
 }
 
 #[test]
+fn a_return_that_keeps_failing_ends_with_its_cause() {
+    run("unreturnable", "2", &[("MOS_NETWORK_TIMEOUT", "9")]);
+}
+
+#[test]
 fn pools_fail_without_interception_too() {
     run("no_intercept", "2", &[]);
 }

@@ -89,8 +89,8 @@ impl Guest {
         Ok(())
     }
 
-    /// Repeats a forced return for as long as the deputy lives; the warden ends a wait for memory.
-    /// The outer error is fatal to the guest.
+    /// Repeats a forced return for as long as the deputy lives; the warden ends a wait for memory, and a
+    /// return that keeps failing. The outer error is fatal to the guest.
     fn send_with_retries(
         &mut self,
         request: &MigrationRequest,

@@ -21,7 +21,10 @@ fn remedy(cause: Option<&str>, has_survive: bool, is_worker: bool) -> &'static s
             "give this node more memory, or avoid the cause of the return"
         }
         (Some(OUT_OF_MEMORY), _) => "declare its memory with mosrun -m",
-        (Some(cause), _) if cause.starts_with(WRITE_FAILED) => {
+        (Some(cause), _)
+            if cause.starts_with(WRITE_FAILED)
+                || cause.starts_with(super::returns::RETURN_FAILS) =>
+        {
             "correct that, and run the program again"
         }
         (_, false) if is_worker => {

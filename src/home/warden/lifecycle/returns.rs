@@ -29,6 +29,8 @@ use crate::wire::offer::ReturnTerms;
 const SMALL: u64 = 8 << 20;
 /// The cause of the loss of a process that cannot return.
 pub(super) const NO_ROOM: &str = "it had to return home, which lacks the memory";
+/// The start of that cause if its return keeps failing.
+pub(super) const RETURN_FAILS: &str = "it had to return home, which keeps failing";
 
 fn resident(pid: Pid) -> u64 {
     procfs::own_bytes(pid.0).unwrap_or(0)
@@ -153,7 +155,8 @@ impl Warden {
             }
             Decision::GiveUp => {
                 self.report_shortage(pid, demand, "cannot return home", &text);
-                self.abandon_return(pid);
+                self.summarize(|it| it.memory.on_kill(summary::Shortage::Home));
+                self.abandon_return(pid, NO_ROOM);
             }
             Decision::Report => self.report_shortage(pid, demand, "waits to return home", &text),
             Decision::Wait => {
@@ -216,6 +219,9 @@ impl Warden {
             Outcome::Stayed(it) if it.why == ImageError::HomeOutOfMemory.to_string() => {
                 self.returns.on_out_of_memory(pid, Instant::now());
             }
+            Outcome::Stayed(it) if self.returns.on_error(pid, Instant::now()) => {
+                self.abandon_return(pid, &format!("{RETURN_FAILS}: {it}"));
+            }
             _ if outcome.is_done() => self.returns.on_returned(pid, Instant::now()),
             _ => {}
         }
@@ -237,11 +243,10 @@ impl Warden {
     }
 
     /// Ends a process like a lost one, so that its pool or pipeline fails too.
-    fn abandon_return(&mut self, pid: Pid) {
+    fn abandon_return(&mut self, pid: Pid, cause: &str) {
         if let Some(host) = self.tree.get(pid).and_then(Process::host) {
-            self.on_guest_lost(host, NO_ROOM);
+            self.on_guest_lost(host, cause);
         }
-        self.summarize(|it| it.memory.on_kill(summary::Shortage::Home));
         self.record_loss(pid);
         // It may have been killed with its command.
         let _ = unix::kill(pid.0, abi::SIGKILL);

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use super::Room;
 use crate::sys::ids::Pid;
 use crate::sys::room::reserve_for;
+use crate::sys::timeout::scaled;
 
 /// How long an offer is held before it is refused and repeated, and a wait goes unreported.
 const HOLD: Duration = Duration::from_secs(2);
@@ -20,6 +21,9 @@ const HOPELESS_WAIT: Duration = Duration::from_secs(20);
 /// A process's first turn at home, and the pause after its first failed transfer. Both double.
 const TURN: Duration = Duration::from_secs(2);
 const MAX_DOUBLINGS: u32 = 8;
+/// A required return is given up once it has been admitted and has then failed this often, for this long.
+const MAX_ERRORS: u32 = 10;
+const MAX_ERROR_TIME: Duration = Duration::from_secs(45);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Urgency {
@@ -118,6 +122,8 @@ pub(crate) struct Returns {
     /// The sizes of the processes that were last admitted.
     admitted: HashMap<Pid, Demand>,
     failures: HashMap<Pid, Backoff>,
+    /// How many required returns have failed for other reasons than memory, and when the first did.
+    errors: HashMap<Pid, (u32, Instant)>,
     turns: HashMap<Pid, Backoff>,
     /// When each process was last sent away to make room.
     displaced: HashMap<Pid, Instant>,
@@ -163,6 +169,17 @@ impl Returns {
         self.failures.entry(pid).or_default().begin(now);
     }
 
+    /// An admitted return has failed for any other reason. Returns whether to give up.
+    pub fn on_error(&mut self, pid: Pid, now: Instant) -> bool {
+        if self.admitted(pid).map(|it| it.urgency) != Some(Urgency::Required) {
+            self.errors.remove(&pid);
+            return false;
+        }
+        let (count, since) = self.errors.entry(pid).or_insert((0, now));
+        *count += 1;
+        *count >= MAX_ERRORS && now >= *since + scaled(MAX_ERROR_TIME)
+    }
+
     pub fn has_failed(&self, pid: Pid) -> bool {
         self.failures.contains_key(&pid)
     }
@@ -176,6 +193,7 @@ impl Returns {
     pub fn on_returned(&mut self, pid: Pid, now: Instant) {
         let asked_at = self.waits.remove(&pid).map_or(now, |it| it.since);
         self.failures.remove(&pid);
+        self.errors.remove(&pid);
         self.admitted.remove(&pid);
         // Processes that need home all the time must not spend it on migrations.
         if self
@@ -298,6 +316,7 @@ impl Returns {
         self.waits.remove(&pid);
         self.admitted.remove(&pid);
         self.failures.remove(&pid);
+        self.errors.remove(&pid);
         self.turns.remove(&pid);
         self.displaced.remove(&pid);
     }
