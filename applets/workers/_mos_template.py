@@ -31,10 +31,9 @@ if TYPE_CHECKING:
 # The exit code of a worker whose template has been killed, as with a fork server.
 UNKNOWN_EXIT = 255
 MAX_MESSAGE = 1 << 16
-# It looks this often for workers that have exited, and for files that they have closed.
-REAP_MS, CHECK_MS = 50, 200
-# On a remote node, the latter takes many requests. It pauses this many times as long.
-CHECK_PAUSE = 50
+# It looks at most this often for files that the workers have closed. On a remote node, that takes many
+# requests, so it also pauses this many times as long.
+CHECK_SECONDS, CHECK_PAUSE = 0.2, 50
 # The workers of a pool differ only in these.
 OWN_ATTRIBUTES = "_identity", "_mos_is_replacement", "_name"
 
@@ -171,17 +170,26 @@ class Server:
         self.files = {fd: it for fd in fds if (it := open_file("self", fd))}
         self.awaited = set(filter(may_be_awaited, self.files))
         self.watched: list[int] = []
-        self.check_at = 0.0
+        self.pause = CHECK_SECONDS
 
     def serve(self) -> None:
         """Also returns in each new worker."""
+        woken, waker = socket_pair()
+        waker.setblocking(False)
+        wakeup_fd = signal.set_wakeup_fd(waker.fileno())
+        handler = signal.signal(signal.SIGCHLD, lambda *_: None)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
         poller = select.poll()
-        poller.register(self.socket, select.POLLIN)
-        while self.reap() or not self.is_released:
-            timeout = REAP_MS if self.workers else CHECK_MS if self.watched else None
-            if not poller.poll(timeout):
-                if monotonic() >= self.check_at:
-                    self.close_unused_files()
+        for it in self.socket, woken:
+            poller.register(it, select.POLLIN)
+        while self.workers or not self.is_released:
+            ready = poller.poll(self.pause * 1000 if self.watched else None)
+            if not ready:
+                self.close_unused_files()
+                continue
+            if woken.fileno() in dict(ready):
+                woken.recv(MAX_MESSAGE)
+                self.reap()
                 continue
             flags = _socket.MSG_CMSG_CLOEXEC
             data, rights, _, _ = self.socket.recvmsg(MAX_MESSAGE, 64, flags)
@@ -193,19 +201,21 @@ class Server:
             name, *arguments = marshal.loads(data)
             reply = getattr(self, name)(*arguments)
             if self.is_worker:
+                signal.signal(signal.SIGCHLD, handler or signal.SIG_DFL)
+                for fd in -1, wakeup_fd:
+                    with suppress(ValueError):  # The workers have closed it.
+                        signal.set_wakeup_fd(fd)
                 return
             if name != "watch":
                 send(self.socket, reply)
 
-    def reap(self) -> bool:
-        """Returns whether any worker remains."""
+    def reap(self) -> None:
         while self.workers and (
             info := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG)
         ):
             sign = 1 if info.si_code == os.CLD_EXITED else -1
             with suppress(KeyError, OSError):
                 send(self.workers.pop(info.si_pid), sign * info.si_status)
-        return bool(self.workers)
 
     def start(self, attributes: dict[str, object]) -> int | str:
         status, channels = Socket(self.received[0]), self.received[1:]
@@ -261,7 +271,7 @@ class Server:
         began = monotonic()
         if self.watched:
             self.close_files(self.unused_files(self.watched))
-        self.check_at = began + CHECK_PAUSE * (monotonic() - began)
+        self.pause = max(CHECK_SECONDS, CHECK_PAUSE * (monotonic() - began))
 
     def release(self) -> None:
         self.close_files(list(self.files))

@@ -41,12 +41,12 @@ class Gate:
         for node in 0, *SERVERS:
             (self.path / str(node)).mkdir(parents=True)
 
-    def poll(self, job):
+    def poll(self):
         if self.paused and time.monotonic() > self.pause_end:
             self.resume()
         if self.is_open:
             return
-        for pid in job, *processes.descendants(job):
+        for pid in processes.all_pids():
             parent, name = os.path.split(processes.directory(pid))
             if parent == str(self.path):
                 self.fail(int(name) or max(SERVERS, key=count_guests))
@@ -93,10 +93,10 @@ def start(request):
 
 
 def list_remaining(directory):
-    """Orphans have become children of the playground. Guests run in other directories."""
+    """Guests run in other directories."""
     return [
         f"{pid} {line[:100]}"
-        for pid in processes.descendants(os.getppid())
+        for pid in processes.all_pids()
         if processes.directory(pid).startswith(os.path.dirname(directory))
         and not (line := processes.command_line(pid)).startswith("mos-")
     ]
@@ -120,7 +120,7 @@ def run(request):
                 pipes.remove(pipe)
                 pipe.close()
         if gate:
-            gate.poll(job.pid)
+            gate.poll()
     status = None if pipes else job.poll()
     if gate:
         gate.resume()

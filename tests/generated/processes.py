@@ -1,4 +1,4 @@
-"""Lists and signals the descendants of a process."""
+"""Lists and signals processes."""
 
 import os
 from contextlib import suppress
@@ -13,6 +13,11 @@ def children(pid):
             with suppress(OSError), open(path, "rb", 0) as file:
                 found += map(int, file.read().split())
     return found
+
+
+def all_pids():
+    """A job's orphans are not among its descendants."""
+    return [int(it) for it in os.listdir("/proc") if it.isdecimal()]
 
 
 def descendants(pid):
