@@ -132,6 +132,11 @@ fn a_rolling_upgrade_of_097d6fa3_loses_no_process() {
     upgrade("097d6fa3");
 }
 
+#[test]
+fn a_rolling_upgrade_of_a55edf00_loses_no_process() {
+    upgrade("a55edf00");
+}
+
 /// Runs on this machine.
 fn upgrade(commit: &str) {
     let Some(previous) = release::binary(commit) else {
