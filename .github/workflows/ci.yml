@@ -30,14 +30,14 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [user, shared, seeded, python, upgrades, services, packages, vms, compare, stress, system]
+        stage: [user, shared, seeded, generated, python, msrv, upgrades, services, packages, vms, compare, stress, system]
     steps:
       - uses: actions/checkout@v4
         with:
           # The compatibility tests build earlier releases.
           fetch-depth: 0
           persist-credentials: false
-      - if: matrix.stage == 'python'
+      - if: matrix.stage == 'python' || matrix.stage == 'msrv'
         uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: ${{ github.workspace }}/target/tools/bin/micromamba

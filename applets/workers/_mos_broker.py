@@ -10,6 +10,7 @@ import _thread
 import os
 import select
 import signal
+from _socket import SHUT_RDWR
 from collections import deque
 from contextlib import suppress
 
@@ -51,7 +52,7 @@ class Worker:
     def hang_up(self) -> None:
         """Another process may have a copy of its end. The broker still reads what has been sent."""
         with suppress(OSError):
-            self.socket.shutdown(2)
+            self.socket.shutdown(SHUT_RDWR)
 
 
 class Broker:
@@ -155,11 +156,8 @@ class Broker:
         if worker.is_exempt:
             warden.about_worker(worker.pid, warden.REVOKE)
         is_last = not self.workers and not supervisor.expects_workers()
-        if (
-            self.repeats
-            and (worker.owes_repeat or is_last)
-            and not supervisor.is_closed
-        ):
+        has_no_taker = self.repeats and (worker.owes_repeat or is_last)
+        if has_no_taker and not supervisor.is_closed:
             supervisor.give_up(worker, "it has exited instead of repeating a task")
         supervisor.on_release(worker)
 
@@ -192,9 +190,7 @@ class Broker:
             else:
                 self.epoll.unregister(self.reader)
         timeout = -1 if self.workers else RECHECK_SECONDS
-        ready = [
-            (self.workers.get(fd), events) for fd, events in self.epoll.poll(timeout)
-        ]
+        ready = [(self.workers.get(fd), it) for fd, it in self.epoll.poll(timeout)]
         for worker, events in ready:
             if worker and worker.is_replaced is None:
                 self.on_ready(worker, bool(events & select.EPOLLHUP))
@@ -254,9 +250,8 @@ class Broker:
         worker = self.idle.popleft()
         if worker.is_exempt and self.policy.scope != protocol.DESPITE_EFFECTS:
             worker.is_exempt = False
-            warden.about_worker(
-                worker.pid, warden.WATCH if self.pool.recycles else warden.REVOKE
-            )
+            role = warden.WATCH if self.pool.recycles else warden.REVOKE
+            warden.about_worker(worker.pid, role)
         worker.task, worker.owes_repeat = task, False
         worker.stream.send(task.load())
         self.update_events(worker)

@@ -80,9 +80,8 @@ class ThreadPoolAdapter:
 
     def maintain(self, reap: Callable[[Any], bool], fill: Callable[[], None]) -> None:
         reap(self.list)
-        self.growth.check(
-            self.finished, self.submitted - self.finished > self.growth.allowed
-        )
+        unfinished = self.submitted - self.finished
+        self.growth.check(self.finished, unfinished > self.growth.allowed)
         fill()
 
     def handle_workers(self, handle: Callable[..., None], *args: Any) -> None:
@@ -231,20 +230,15 @@ def install(module: ModuleType) -> None:
     require_common(module.__name__.split(".")[0])
     require(module, INTERNALS)
     cls = module.Pool
-    start_workers, maintain, wait = (
-        cls._repopulate_pool_static,
-        cls._maintain_pool,
-        cls._wait_for_updates,
-    )
+    start_workers, maintain = cls._repopulate_pool_static, cls._maintain_pool
     handle, terminate = cls._handle_workers.__func__, cls._terminate_pool.__func__
-    drain, join, map_async = cls._help_stuff_finish, cls.join, cls._map_async
+    drain, wait = cls._help_stuff_finish, cls._wait_for_updates
+    join, map_async = cls.join, cls._map_async
 
-    def start_allowed(
-        ctx: object, process: object, size: int, workers: Any, *rest: object
-    ) -> None:
+    def start_allowed(ctx: Any, kind: Any, size: int, workers: Any, *rest: Any) -> None:
         adapter = adapter_of(workers)
         while len(workers) < (adapter.growth.allowed if adapter else size):
-            start_workers(ctx, process, len(workers) + 1, workers, *rest)
+            start_workers(ctx, kind, len(workers) + 1, workers, *rest)
 
     def maintain_with_adapter(*args: Any) -> None:
         if adapter := adapter_of(args[3]):
@@ -252,9 +246,7 @@ def install(module: ModuleType) -> None:
         else:
             maintain(*args)
 
-    def wait_for_growth(
-        sentinels: object, notifier: Any, timeout: object = None
-    ) -> None:
+    def wait_for_growth(sentinels: Any, notifier: Any, timeout: Any = None) -> None:
         growth = vars(notifier).get("_mos_growth")
         wait(sentinels, notifier, growth.timeout if growth else timeout)
 

@@ -13,7 +13,7 @@ from _mos_messages import Kept
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Collection
     from typing import Any
 
 # Larger arguments are kept in a file.
@@ -95,9 +95,7 @@ class Snapshot:
         fds = [self.reduction.DupFd(it) for it in self.fds]
         return unpickle, (bytes(self.arguments.load()), fds)
 
-    def start(
-        self, process: Any, start: Callable[[Any], object], is_late: bool
-    ) -> None:
+    def start(self, process: Any, start: Any, is_late: bool) -> None:
         if is_late:
             if any(identity(fd) != known for fd, known in self.files.items()):
                 raise OSError("the program has replaced an fd that its workers inherit")

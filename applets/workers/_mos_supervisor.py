@@ -54,7 +54,7 @@ class Supervisor:
         # Gives a late worker what the first ones have inherited.
         self.origin: Template | Snapshot | None = None
         # The workers whose replacements would need it, and the lost ones that have none yet.
-        self.heirs: set[Worker] = set()
+        self.inheritors: set[Worker] = set()
         self.vacancies: deque[Worker] = deque()
         self.error: WorkerLostError | None = None
         self.is_closed = self.is_starting = False
@@ -98,11 +98,11 @@ class Supervisor:
 
     def launch(self, process: Any, start: Start, lost: Worker | None) -> None:
         is_first = not lost and self.started < self.growth.allowed
-        inherits = is_first or lost in self.heirs
+        inherits = is_first or lost in self.inheritors
         inherits &= self.pool.starts_at_once(self.method)
         process._mos_policy, process._mos_is_replacement = self.policy, bool(lost)
         worker, origin = self.connect(process, lost), self.origin
-        environment = self.pass_environment(process, lost, is_first)
+        environment = self.environment_of(process, lost, is_first)
         try:
             if origin and inherits:
                 origin.start(process, start, self.is_running)
@@ -116,18 +116,16 @@ class Supervisor:
         with self.lock:
             self.started += is_first
             if lost and self.vacancies:
-                self.heirs.discard(self.vacancies.popleft())
+                self.inheritors.discard(self.vacancies.popleft())
             if worker and self.broker:
                 worker.pid, process._mos_worker = process.pid, worker
                 worker.environment = environment
                 if inherits and not self.pool.recycles:
-                    self.heirs.add(worker)
+                    self.inheritors.add(worker)
                 self.broker.add(worker)
 
-    def pass_environment(
-        self, process: Any, lost: Worker | None, is_first: bool
-    ) -> Any:
-        """Returns the environment that the worker gets."""
+    def environment_of(self, process: Any, lost: Worker | None, is_first: bool) -> Any:
+        """A late worker is given an earlier one's."""
         is_due = is_first and self.pool.starts_all(self.method)
         earlier = lost.environment if lost else self.environment if is_due else None
         if earlier and self.is_running and self.method in ("spawn", "forkserver"):
@@ -204,17 +202,17 @@ class Supervisor:
         return self.is_starting or bool(self.vacancies)
 
     def update_origin(self) -> None:
-        is_needed = self.heirs or self.started < self.growth.size
+        is_needed = self.inheritors or self.started < self.growth.size
         if self.origin and self.is_running and (self.is_closed or not is_needed):
             origin, self.origin = self.origin, None
             origin.release()
         elif isinstance(self.origin, Template) and self.started >= self.growth.size:
-            self.origin.watch([it.pid for it in self.heirs])
+            self.origin.watch([it.pid for it in self.inheritors])
 
     def on_ready(self) -> None:
         """A worker has run its startup code. The program may know when the last has closed a file."""
         with self.lock:
-            origin, is_last = self.origin, all(it.has_started for it in self.heirs)
+            origin, is_last = self.origin, all(it.has_started for it in self.inheritors)
         if is_last and self.pool.has_initializer and isinstance(origin, Template):
             origin.ask("close_unused_files")
 
@@ -244,7 +242,7 @@ class Supervisor:
     def on_release(self, worker: Worker) -> None:
         """The worker has ended, or uses the pool's queues from now on."""
         with self.lock:
-            self.heirs.discard(worker)
+            self.inheritors.discard(worker)
             self.update_origin()
 
     def is_replaced(self, process: Any) -> bool | None:
@@ -262,9 +260,8 @@ class Supervisor:
                 if self.is_closed:
                     verdict = warden.about_worker(process.pid)
                 elif self.broker.is_blocked and not is_lost:
-                    verdict = (
-                        False  # It may have died with the lock that the broker needs.
-                    )
+                    # It may have died with the lock that the broker needs.
+                    verdict = False
             if is_lost and verdict is False:
                 self.fail(process.pid, REMEDY)
         if self.error:

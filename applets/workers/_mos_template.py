@@ -25,7 +25,6 @@ from _mos_process import hook
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
     from typing import Any
 
 # The exit code of a worker whose template has been killed, as with a fork server.
@@ -109,9 +108,7 @@ class Template:
             send(self.socket, request, fds)
             return marshal.loads(self.socket.recv(MAX_MESSAGE))
 
-    def start(
-        self, process: Any, start: Callable[[Any], object], is_late: bool
-    ) -> None:
+    def start(self, process: Any, start: Any, is_late: bool) -> None:
         if is_late:
             process._Popen = self.start_late
         elif not self.is_forked:
@@ -210,9 +207,8 @@ class Server:
                 send(self.socket, reply)
 
     def reap(self) -> None:
-        while self.workers and (
-            info := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG)
-        ):
+        flags = os.WEXITED | os.WNOHANG
+        while self.workers and (info := os.waitid(os.P_ALL, 0, flags)):
             sign = 1 if info.si_code == os.CLD_EXITED else -1
             with suppress(KeyError, OSError):
                 send(self.workers.pop(info.si_pid), sign * info.si_status)
@@ -281,7 +277,7 @@ class Server:
 def fork() -> int:
     """If it is safe, this bypasses the handlers of os.register_at_fork(), which have just run."""
     if len(os.listdir("/proc/self/task")) == 1:
-        with suppress(ImportError):
+        with suppress(AttributeError, ImportError, OSError):
             import ctypes
 
             return int(ctypes.PyDLL(None).fork())
