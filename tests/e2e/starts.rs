@@ -350,7 +350,8 @@ END
     );
 }
 
-/// The others go on, and make says and does what it does when somebody has killed those compilers.
+/// The others go on, and make says and does what it does when somebody has killed those compilers. But their
+/// recipes die of a signal, since make would otherwise keep a target that gcc has left incomplete.
 #[test]
 fn a_node_that_dies_takes_only_its_compilers_from_make() {
     scripts::playground(
@@ -381,7 +382,7 @@ needs make
         for p in $there; do until_ok put $p 2; done
         kill -9 $(grep -lsz "^MOSIX_ROOT=$other\$" /proc/[0-9]*/environ | cut -d/ -f3)
         ends >ours
-        cmp native ours || fail "$(cat native ours said)"
+        sed 's/] Error 1$/] Killed/' native | cmp - ours || fail "$(cat native ours said)"
         [ $(grep -c "Lost communication" said) = 2 ] || fail "nobody is told: $(cat said)"
         for p in $here $there; do until_ok sh -c "! kill -0 $p"; done
         "#,
