@@ -202,16 +202,14 @@ impl Filesystem {
         .contains(&(self.kind as i64))
     }
 
-    /// Whether statfs(2) and quotactl(2) show every limit at which a buffered write fails at once. NFS
-    /// reports its limits late in any case.
+    /// Whether statfs(2) and quotactl(2) show every limit at which a buffered write fails at once.
     ///
-    /// Others hide some: Btrfs, ZFS, CephFS and GPFS have quotas of their own, one target of Lustre or BeeGFS
-    /// can be full, overlayfs hides its upper filesystem, and a FUSE server can refuse anything.
+    /// Others hide some: Btrfs, ZFS, CephFS, GPFS and NFS servers have quotas of their own, one target of Lustre
+    /// or BeeGFS can be full, overlayfs hides its upper filesystem, and a FUSE server can refuse anything.
     pub(crate) fn shows_write_limits(self) -> bool {
         [
             libc::EXT4_SUPER_MAGIC,
             libc::F2FS_SUPER_MAGIC,
-            libc::NFS_SUPER_MAGIC,
             libc::TMPFS_MAGIC,
             libc::XFS_SUPER_MAGIC,
         ]

@@ -124,7 +124,11 @@ mod tests {
             assert_eq!(room(|it| it.flags |= i64::from(flag)), 0);
         }
         assert_eq!(room(|it| it.flags = libc::O_RDONLY.into()), 0);
-        for kind in [libc::FUSE_SUPER_MAGIC, libc::BTRFS_SUPER_MAGIC] {
+        for kind in [
+            libc::FUSE_SUPER_MAGIC,
+            libc::BTRFS_SUPER_MAGIC,
+            libc::NFS_SUPER_MAGIC,
+        ] {
             assert_eq!(room(|it| it.statfs[0] = kind as u64), 0);
         }
         let flags = offset_of!(StatFs, f_flags) / 8;
