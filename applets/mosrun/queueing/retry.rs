@@ -6,6 +6,8 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::FileTypeExt;
 use std::time::Duration;
 
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+
 use super::QueueOptions;
 use crate::batch::caller::die_by;
 use crate::sys::unix::{self, Fork, SIGCHLD, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM, SignalFd};
@@ -70,9 +72,7 @@ impl Retries {
         let is_interrupted = forward_signals(&mut signals, child)?;
         signals.before().apply()?;
         // Before reaping, so that mosd can still trace a lost process to this job.
-        let is_lost = !is_interrupted
-            && procfs::stat(child)?.exit_status != 0
-            && confirms(&RequestExt::Retry(ticket));
+        let is_lost = !is_interrupted && has_failed(child)? && confirms(&RequestExt::Retry(ticket));
         match unix::reap(child, true)? {
             _ if is_lost => {}
             Some((_, unix::Ended::Killed(signal))) => die_by(signal),
@@ -89,6 +89,13 @@ impl Retries {
         }
         Ok(None)
     }
+}
+
+/// The child stays a zombie. /proc would show 0 as the status of one that may not be traced.
+fn has_failed(child: i32) -> io::Result<bool> {
+    let child = WaitId::Pid(Pid::from_raw(child).ok_or(io::ErrorKind::InvalidInput)?);
+    let status = waitid(child, WaitIdOptions::EXITED | WaitIdOptions::NOWAIT)?;
+    Ok(status.is_none_or(|it| it.exit_status() != Some(0)))
 }
 
 /// Returns when the child is a zombie, with whether the user has tried to end it.

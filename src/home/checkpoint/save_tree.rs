@@ -396,7 +396,14 @@ impl<'a> Taking<'a> {
         let (family, mut members, mut images) = (self.family(), Vec::new(), Vec::new());
         for pid in &family {
             let Some(held) = still.get_mut(pid) else {
-                members.extend(ended(*pid, &family));
+                let zombie = ended(*pid, &family);
+                if zombie.as_ref().is_some_and(|it| it.ended == Some(0))
+                    && tracked::is_concealed(*pid)
+                {
+                    let why = "its exit status cannot be read before its parent has waited for it";
+                    return Err(Refusal::passing(why).of_process(*pid));
+                }
+                members.extend(zombie);
                 continue;
             };
             let program = self.image(*pid, held, written)?;
