@@ -96,7 +96,7 @@ fn recover(recovery: &RecoveryJob, warden: &mut UnixStream) -> Result<Outcome, R
     journey.cpu_away_ns = journey.cpu_away_ns.max(job.cpu_away_ns);
     if recovery.is_at_home {
         // Another node may have them.
-        (rewound.image.program.check_registers(cpu::xfeatures())).map_err(Refusal::lasting)?;
+        (rewound.image.program.check_registers(cpu::xfeatures())).map_err(Refusal::passing)?;
         resume::at_home(pid, rewound, warden).inspect_err(give_up)?;
         return Ok(Outcome::Done);
     }

@@ -240,8 +240,15 @@ impl Warden {
 
     fn on_mover_result(&mut self, id: MoverId, pid: Pid, outcome: Outcome) {
         let task = self.movers.on_result(id, &outcome);
-        if let Some(Task::Inbound) = task {
-            self.on_return_outcome(pid, &outcome);
+        match (&task, &outcome) {
+            (Some(Task::Recovery(to)), Outcome::Stayed(why)) => {
+                self.on_recovery_failed(pid, to.node, why)
+            }
+            (Some(Task::Inbound), Outcome::Stayed(why)) if self.recoveries.is_pending(pid) => {
+                self.on_recovery_failed(pid, self.home(), why)
+            }
+            (Some(Task::Inbound), _) => self.on_return_outcome(pid, &outcome),
+            _ => {}
         }
         match task {
             None => {}

@@ -12,11 +12,13 @@ use crate::home::warden::losses::Command;
 use crate::home::warden::memory::Journals;
 use crate::home::warden::migration::MoverId;
 use crate::home::warden::outage::tell_user;
-use crate::home::warden::placement::recovery::{Cluster, GiveUp, Loss};
+use crate::home::warden::placement::recovery::{Cluster, Failure, GiveUp, Loss};
+use crate::image::format::error::ImageError;
 use crate::sys::ids::Pid;
 use crate::sys::ptrace::exit_trap;
 use crate::sys::{abi, pagemap, procfs, room};
 use crate::wire::events::{Change, Event};
+use crate::wire::refusal::{Refusal, Retry};
 
 impl Warden {
     /// Each deputy that has lost its channel repeats this request until a mover serves it.
@@ -125,15 +127,27 @@ impl Warden {
         }
     }
 
+    /// Standard error may be one of the files that a recovery of `pid` must truncate.
+    pub(super) fn may_write_stderr(&self, pid: Pid) -> bool {
+        let stderr = self.tree.stderr().id();
+        recovery::appended_files(pid.0).is_ok_and(|all| all.iter().all(|it| Some(it.id) != stderr))
+    }
+
+    /// A mover has failed to resume `pid` on `node`.
+    pub(super) fn on_recovery_failed(&mut self, pid: Pid, node: Ipv4Addr, refusal: &Refusal) {
+        let failure = Failure {
+            node,
+            why: refusal.why.clone(),
+            is_final: node == self.home()
+                && refusal.retry == Retry::AfterChange
+                && refusal.why != ImageError::HomeOutOfMemory.to_string(),
+        };
+        self.recoveries.on_failure(pid, failure, Instant::now());
+    }
+
     fn report_wait(&mut self, pid: Pid, state: &str) {
         let text = format!("has lost its node; {state}");
-        // Standard error may be one of the files that the recovery must truncate.
-        let is_safe = recovery::appended_files(pid.0).is_ok_and(|files| {
-            files
-                .iter()
-                .all(|it| Some(it.id) != self.tree.stderr().id())
-        });
-        if is_safe && self.recoveries.count_waiting() == 1 {
+        if self.may_write_stderr(pid) && self.recoveries.count_waiting() == 1 {
             tell_user(&self.tree, pid, &format!("process {pid} {text}"));
         }
         Event::of(pid, Change::Warning(text)).report();

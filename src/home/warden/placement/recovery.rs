@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use crate::balance::{Site, typical_s};
 use crate::sys::ids::Pid;
+use crate::sys::outage::NETWORK_TIMEOUT;
+use crate::sys::timeout::scaled;
 use crate::wire::load::Load;
 
 /// A process is recovered at most this often within [`LOSS_WINDOW`].
@@ -16,6 +18,8 @@ const LOSS_WINDOW: Duration = Duration::from_secs(600);
 /// In its whole life, since it may take long to grow again.
 const MAX_OOM_KILLS: u32 = 3;
 const MAX_FAILED_WRITES: u32 = 3;
+/// A recovery is given up after this many final failures, once they span the network timeout.
+const MAX_FAILURES: u32 = 10;
 /// How long load reports may miss a failure or a recovered process.
 const REPORT_DELAY: Duration = Duration::from_secs(15);
 /// The pause after every node has been tried.
@@ -30,6 +34,16 @@ pub struct Loss {
     pub has_failed_write: bool,
     pub is_locked: bool,
     pub needs_mb: u64,
+}
+
+/// An attempt that has failed.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[error("it could not resume on {node}: {why}")]
+pub(crate) struct Failure {
+    pub node: Ipv4Addr,
+    pub why: String,
+    /// Neither another node nor free memory would help.
+    pub is_final: bool,
 }
 
 pub struct Cluster<'a> {
@@ -48,6 +62,8 @@ pub enum GiveUp {
     OutOfMemory,
     #[error("no node has accepted it, with its {0} MB of memory")]
     NoNode(u64),
+    #[error(transparent)]
+    Failed(Failure),
     #[error("it was told to terminate while it had no node")]
     Cancelled,
     #[error("its recovery point was discarded to free memory at home")]
@@ -80,6 +96,10 @@ struct Pending {
     /// Set once every node has been tried.
     retry_at: Option<Instant>,
     deadline: Instant,
+    /// The first final failure, or else the first of any kind.
+    failure: Option<Failure>,
+    /// The time of the first final failure, and their number.
+    final_failures: Option<(Instant, u32)>,
 }
 
 impl Recoveries {
@@ -103,13 +123,34 @@ impl Recoveries {
     /// The state as mosps shows it.
     pub fn describe(&self, pid: Pid) -> Option<String> {
         let pending = self.pending.get(&pid)?;
-        Some(match pending.retry_at {
-            Some(_) => format!(
-                "its recovery waits for a node with {} MB of free memory",
-                pending.loss.needs_mb
-            ),
-            None => "it is being recovered".to_owned(),
+        let needs_mb = pending.loss.needs_mb;
+        Some(match (pending.retry_at, &pending.failure) {
+            (None, _) => "it is being recovered".to_owned(),
+            (_, None) => format!("its recovery waits for a node with {needs_mb} MB of free memory"),
+            (_, Some(failure)) => {
+                format!("its recovery waits for a node that can take its {needs_mb} MB; {failure}")
+            }
         })
+    }
+
+    pub(crate) fn on_failure(&mut self, pid: Pid, failure: Failure, now: Instant) {
+        let Some(pending) = self.pending.get_mut(&pid) else {
+            return;
+        };
+        if failure.is_final {
+            let (since, count) = pending.final_failures.get_or_insert((now, 0));
+            *count += 1;
+            if *count >= MAX_FAILURES && now - *since >= scaled(NETWORK_TIMEOUT) {
+                pending.deadline = now;
+            }
+        }
+        if pending
+            .failure
+            .as_ref()
+            .is_none_or(|it| failure.is_final && !it.is_final)
+        {
+            pending.failure = Some(failure);
+        }
     }
 
     /// The process waits up to `timeout` for a node.
@@ -140,6 +181,8 @@ impl Recoveries {
                 || history.losses.len() > MAX_LOSSES / 2,
             tried: Vec::new(),
             retry_at: None,
+            failure: None,
+            final_failures: None,
             // The node has just freed all that the process could get.
             deadline: now
                 + if loss.is_out_of_memory {
@@ -173,7 +216,8 @@ impl Recoveries {
                 self.placed.insert(pid, (node, pending.loss.needs_mb, now));
             }
             (Some(pending), None) if now >= pending.deadline => {
-                return Err(GiveUp::NoNode(pending.loss.needs_mb));
+                let no_node = GiveUp::NoNode(pending.loss.needs_mb);
+                return Err(pending.failure.clone().map_or(no_node, GiveUp::Failed));
             }
             (Some(pending), None) => {
                 (pending.tried, pending.retry_at) = (Vec::new(), Some(now + RETRY))
@@ -305,6 +349,40 @@ mod tests {
             next(&mut recoveries, 8, now + TIMEOUT),
             Err(GiveUp::NoNode(400))
         );
+    }
+
+    /// How long a recovery lasts if each attempt fails, and why it is given up.
+    fn keep_failing(is_final_at_home: bool) -> (Duration, GiveUp) {
+        let (mut recoveries, start) = (Recoveries::default(), Instant::now());
+        recoveries.begin(Pid(1), LOSS, start, TIMEOUT).unwrap();
+        let mut now = start;
+        loop {
+            match next(&mut recoveries, 1, now) {
+                Ok(Some(number)) => {
+                    let failure = Failure {
+                        node: node(number),
+                        why: "broken".to_owned(),
+                        is_final: number == 1 && is_final_at_home,
+                    };
+                    recoveries.on_failure(Pid(1), failure, now);
+                }
+                Ok(None) => {
+                    assert!(recoveries.describe(Pid(1)).unwrap().ends_with(": broken"));
+                    now += RETRY;
+                }
+                Err(why) => return (now - start, why),
+            }
+        }
+    }
+
+    #[test]
+    fn a_recovery_that_keeps_failing_ends_with_the_cause() {
+        let (time, why) = keep_failing(true);
+        assert_eq!(time.as_secs(), 46);
+        assert_eq!(why.to_string(), "it could not resume on 10.0.0.1: broken");
+        let (time, why) = keep_failing(false);
+        assert_eq!(time, TIMEOUT);
+        assert_eq!(why.to_string(), "it could not resume on 10.0.0.3: broken");
     }
 
     #[test]
