@@ -1,5 +1,6 @@
 //! `outage-timeout`: how long jobs wait for an unreachable node.
 
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -36,12 +37,24 @@ pub(crate) fn timeout() -> Duration {
 }
 
 /// What a user is told when `node` becomes unreachable.
-pub(crate) fn notice(node: impl std::fmt::Display) -> String {
-    let limit = match timeout().as_secs() {
+pub(crate) fn notice(node: impl Display) -> String {
+    format!("{node} is unreachable; waiting up to {} for it", limit())
+}
+
+/// The same if only its kernel answers. `has_limit` means that the timeout applies.
+pub(crate) fn silence_notice(node: impl Display, has_limit: bool) -> String {
+    let limit = has_limit.then(|| format!(" up to {}", limit()));
+    format!(
+        "{node} does not respond; processes that cannot continue elsewhere wait{} for it",
+        limit.unwrap_or_default()
+    )
+}
+
+fn limit() -> String {
+    match timeout().as_secs() {
         seconds @ ..120 => format!("{seconds} seconds"),
         seconds => format!("{} minutes", seconds / 60),
-    };
-    format!("{node} is unreachable; waiting up to {limit} for it")
+    }
 }
 
 fn parse(text: &str, file: &Path) -> Result<Duration, ConfigError> {

@@ -56,15 +56,18 @@ pub(crate) fn timeout(stream: &TcpStream) -> io::Result<Duration> {
     Ok(Duration::from_millis(ms.into()))
 }
 
-/// Whether this is a connection between nodes that waits for longer than the network timeout.
-pub(crate) fn is_extended(stream: &TcpStream) -> bool {
-    // A program's own socket does not have these options.
-    let is_set = |&(level, name, value): &(i32, i32, i32)| {
+/// Whether this is a connection between nodes. A program's own socket does not have its options.
+pub(crate) fn is_between_nodes(stream: &TcpStream) -> bool {
+    tcp_options().iter().all(|&(level, name, value)| {
         level != libc::IPPROTO_TCP
             || ![libc::TCP_SYNCNT, libc::TCP_KEEPINTVL].contains(&name)
             || option(stream, name).is_ok_and(|bytes| i32::from_ne_bytes(bytes) == value)
-    };
-    tcp_options().iter().all(is_set)
+    })
+}
+
+/// Whether this is a connection between nodes that waits for longer than the network timeout.
+pub(crate) fn is_extended(stream: &TcpStream) -> bool {
+    is_between_nodes(stream)
         && timeout(stream).is_ok_and(|timeout| timeout > scaled(NETWORK_TIMEOUT))
 }
 

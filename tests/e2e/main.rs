@@ -79,6 +79,7 @@ mod system_time;
 mod tools;
 mod tree_state;
 mod trees;
+mod unresponsive;
 mod up;
 mod usage;
 mod vdso;

@@ -44,6 +44,7 @@ mod spread;
 mod starts;
 mod stops;
 mod trees;
+mod unresponsive;
 mod up;
 mod whole;
 mod writes;

@@ -10,10 +10,11 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::config;
+use crate::config::{self, down_nodes};
 use crate::link::control;
 use crate::sys::abi::bit;
 use crate::sys::outage::{self, Monitor};
+use crate::sys::timeout::scaled;
 use crate::sys::unix::{SIGINT, SIGQUIT, SIGTERM};
 use crate::sys::{procfs, socket};
 use crate::wire::removal;
@@ -55,6 +56,7 @@ impl OutageWatch {
 fn watch(stream: &TcpStream, signals: &mpsc::Receiver<(i32, Instant)>) -> io::Result<Option<i32>> {
     let (node, timeout) = (config::links::peer_node(stream)?, outage::timeout(stream)?);
     let (mut monitor, mut undelivered) = (Monitor::default(), Vec::new());
+    let mut silent_checks = 0;
     while monitor.silence() < timeout {
         match signals.recv_timeout(INTERVAL) {
             Err(RecvTimeoutError::Disconnected) => return Ok(None),
@@ -67,6 +69,14 @@ fn watch(stream: &TcpStream, signals: &mpsc::Receiver<(i32, Instant)>) -> io::Re
             undelivered.retain(|(_, at)| now - *at < silence + CLOCK_TICK);
         }
         if !monitor.is_unreachable() {
+            // Its mosd may be all that is down, so the job is left alone.
+            let is_silent = !info.is_retrying
+                && info.since_data > INTERVAL
+                && down_nodes::contains(&config::Paths::from_env(), node);
+            silent_checks = if is_silent { silent_checks + 1 } else { 0 };
+            if silent_checks == scaled(outage::NETWORK_TIMEOUT).as_secs() / INTERVAL.as_secs() {
+                tell_user(&format!("{node} does not respond; waiting for it"));
+            }
             continue;
         }
         if let Some(signal) = cancellation(&undelivered) {

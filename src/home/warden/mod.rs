@@ -23,6 +23,7 @@ mod pools;
 mod server;
 mod summary;
 mod tree;
+mod unresponsive;
 
 use std::sync::Arc;
 
@@ -39,6 +40,7 @@ pub struct Warden {
     mosd: link::Mosd,
     hosts: link::Hosts,
     outages: outage::Outages,
+    probes: unresponsive::Probes,
     losses: losses::Losses,
     aftermath: losses::Aftermath,
     followers: fs::followers::Followers,

@@ -21,6 +21,7 @@ use crate::link::control;
 use crate::sys::ids::Pid;
 use crate::sys::outage::{self, Monitor};
 use crate::sys::stub::Snapshot;
+use crate::sys::tcp_counters::TcpCounters;
 use crate::sys::unix::{self, SIGINT, SIGKILL, SIGQUIT, SIGTERM};
 use crate::sys::{ktls, tracked};
 use crate::wire::removal;
@@ -60,8 +61,8 @@ enum State {
     Closed,
 }
 
-struct Channel {
-    stream: TcpStream,
+pub(super) struct Channel {
+    pub(super) stream: TcpStream,
     stub: Snapshot,
 }
 
@@ -136,7 +137,8 @@ impl Watched {
         let is_removed = self.state == State::Unreachable
             && removal::is_removed(&config::Paths::from_env(), node);
         self.is_doubtful = false;
-        for channel in channels(pid)? {
+        // The others, such as those of a process that can roll back, end by the network timeout.
+        for channel in channels(pid)?.filter(|it| outage::is_extended(&it.stream)) {
             let port = channel.stream.local_addr()?.port();
             let mut monitor = self.monitors.remove(&port).unwrap_or_default();
             let info = monitor.update(&channel.stream)?;
@@ -146,7 +148,7 @@ impl Watched {
             }
             self.is_doubtful |= info.healthy_for().is_zero();
             is_open |= info.is_established;
-            is_cancelled |= monitor.is_unreachable() && channel.has_termination_request()?;
+            is_cancelled |= monitor.is_unreachable() && channel.has_termination_request(0)?;
             monitors.insert(port, monitor);
         }
         self.state = match monitors.values().all(Monitor::is_unreachable) {
@@ -170,7 +172,15 @@ impl Watched {
 }
 
 impl Channel {
-    fn has_termination_request(&self) -> io::Result<bool> {
+    /// Its local port, and what it has carried.
+    pub(super) fn counters(&self) -> Option<(u16, TcpCounters)> {
+        let port = self.stream.local_addr().ok()?.port();
+        Some((port, TcpCounters::of(&self.stream)?))
+    }
+
+    /// Whether such a signal has not reached the host, which has not read the last `unread` bytes that
+    /// its kernel has acknowledged.
+    pub(super) fn has_termination_request(&self, unread: u32) -> io::Result<bool> {
         let is_encrypted = ktls::is_active(&self.stream);
         let is_in_last = |bytes| {
             let signals = self.stub.undelivered_signals(bytes, is_encrypted);
@@ -178,14 +188,14 @@ impl Channel {
                 .iter()
                 .any(|signal| signals.contains(signal))
         };
-        let bytes = outage::unacknowledged(&self.stream)?;
+        let bytes = outage::unacknowledged(&self.stream)?.saturating_add(unread);
         // The first test avoids a query for most channels.
-        Ok(is_in_last(u32::MAX) && is_in_last(bytes + control::backlog(&self.stream).bytes))
+        Ok(is_in_last(u32::MAX)
+            && is_in_last(bytes.saturating_add(control::backlog(&self.stream).bytes)))
     }
 }
 
-/// Omits channels with the short timeout, such as those of a process that can roll back.
-fn channels(pid: Pid) -> io::Result<impl Iterator<Item = Channel>> {
+pub(super) fn channels(pid: Pid) -> io::Result<impl Iterator<Item = Channel>> {
     let bases = match stubs::deputy(pid.0)? {
         Some(first) => stubs::all(first, &areas::areas(pid.0)?).collect(),
         None => Vec::new(),
@@ -197,7 +207,7 @@ fn channels(pid: Pid) -> io::Result<impl Iterator<Item = Channel>> {
         let fd = Some(stub.channel()).filter(|fd| !seen.contains(fd))?;
         seen.push(fd);
         let stream = tracked::copy_of_descriptor(pid.0, fd).ok()?.into();
-        outage::is_extended(&stream).then_some(Channel { stream, stub })
+        outage::is_between_nodes(&stream).then_some(Channel { stream, stub })
     }))
 }
 

@@ -97,6 +97,14 @@ impl Polling {
         was_idle
     }
 
+    /// Checks `pid` again within a second, even if it is idle.
+    pub(super) fn keep_checking(&mut self, pid: Pid, now: Instant) {
+        let due = self.next_multiple(now, FULL_INTERVAL);
+        if self.entries.get(&pid).is_some_and(|it| due < it.due) {
+            self.schedule(pid, due);
+        }
+    }
+
     /// Like [`Polling::activate`], but the next check does not rely on the CPU clock.
     pub(super) fn invalidate(&mut self, pid: Pid, now: Instant) {
         self.activate(pid, now);

@@ -1,9 +1,10 @@
-//! Logs changes in the membership of the cluster.
+//! Logs changes in the membership of the cluster, and tells jobs which nodes have gone down.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use crate::config::down_nodes;
 use crate::gossip::Standing;
 use crate::node::clients::Role;
 use crate::node::cluster::{Cluster, Context};
@@ -51,12 +52,31 @@ impl Nodes {
                 if before == Some(None) {
                     log::info!("{} was added to the configuration", name(cluster, node));
                 }
-                log_change(cx, node, before.flatten().unwrap_or(State::Unknown))
+                let before = before.flatten().unwrap_or(State::Unknown);
+                let state = log_change(cx, node, before);
+                if state != before && [state, before].contains(&State::Up) {
+                    publish(cluster, node, state != State::Up);
+                }
+                state
             });
         }
         for node in self.0.replace(states).unwrap_or_default().into_keys() {
             log::info!("{} was removed from the configuration", name(cluster, node));
         }
+    }
+}
+
+fn publish(cluster: &Cluster, node: Ipv4Addr, is_down: bool) {
+    let (paths, address) = (&cluster.config().paths, cluster.primary_address(node));
+    let result = match is_down {
+        true => down_nodes::insert(paths, address),
+        false => down_nodes::remove(paths, address),
+    };
+    if let Err(error) = result {
+        log::warn!(
+            "cannot record the state of {}: {error}",
+            name(cluster, node)
+        );
     }
 }
 

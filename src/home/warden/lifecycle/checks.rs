@@ -46,6 +46,7 @@ impl Warden {
             if finding == Finding::Lost {
                 self.wake_deputy(pid);
             }
+            self.check_response(pid, now);
         }
         if !self.tree.is(pid, |it| !it.is_home())
             && !self.leases.has(pid)
@@ -95,6 +96,7 @@ impl Warden {
     pub(super) fn stop_checking(&mut self, pid: Pid) {
         self.polling.forget(pid);
         self.outages.forget(pid);
+        self.probes.forget(pid);
         self.home_copies.forget(pid);
     }
 

@@ -19,6 +19,7 @@ mod returns;
 mod slots;
 mod start;
 mod summary;
+mod unresponsive;
 mod writers;
 
 use std::collections::VecDeque;

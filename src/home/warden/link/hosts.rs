@@ -113,6 +113,12 @@ impl Hosts {
         TcpInfo::of(&self.all.get(&id)?.stream).ok()
     }
 
+    pub(crate) fn supports(&self, id: HostId, feature: Features) -> bool {
+        self.all
+            .get(&id)
+            .is_some_and(|it| it.features.contains(feature))
+    }
+
     pub(crate) fn count(&self) -> usize {
         self.all.len()
     }

@@ -25,6 +25,14 @@ use crate::wire::node::Opening;
 use crate::wire::offer::ReturnTerms;
 use crate::wire::shortcut::Note;
 
+/// The host of an idle guest sends these too.
+fn is_measurement(message: &Incoming<FromHost, FromHostExt>) -> bool {
+    matches!(
+        message,
+        Incoming::Extension(FromHostExt::RunTimes { .. } | FromHostExt::Size(_))
+    )
+}
+
 impl Warden {
     pub(super) fn on_mosd_readable(&mut self) {
         while let Some((message, fd)) = self.mosd.receive() {
@@ -190,6 +198,7 @@ impl Warden {
 
     pub(super) fn on_host_readable(&mut self, host: HostId) {
         let (messages, open) = self.hosts.receive(host);
+        let is_active = messages.is_empty() || !messages.iter().all(is_measurement);
         for message in messages {
             match message {
                 Incoming::Base(message) => self.on_host_message(host, message),
@@ -226,8 +235,11 @@ impl Warden {
         }
         if !open || !self.hosts.flush(host) {
             self.on_host_closed(host);
-        } else if let Some(host) = self.hosts.get(host) {
-            self.on_activity(host.pid());
+        } else if let Some(pid) = self.hosts.get(host).map(|it| it.pid()) {
+            self.probes.forget(pid);
+            if is_active {
+                self.on_activity(pid);
+            }
         }
     }
 
@@ -357,7 +369,7 @@ impl Warden {
             nmigs: settings.nmigs,
             stays: process
                 .node()
-                .and(self.outages.describe(pid))
+                .and(self.outages.describe(pid).or(self.probes.describe(pid)))
                 .or_else(|| self.recoveries.describe(pid))
                 .or_else(|| self.returns.describe(pid, Instant::now()))
                 .or_else(|| admission::obstacle(&self.tree, &self.movers, pid)),

@@ -148,6 +148,7 @@ impl Warden {
             checkpoints: Checkpoints::new(job.inherited.clone()),
             hosts: Default::default(),
             outages: Default::default(),
+            probes: Default::default(),
             losses: Default::default(),
             aftermath: Aftermath::new(job.inherited.clone()),
             followers: Default::default(),
