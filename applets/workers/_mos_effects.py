@@ -206,10 +206,10 @@ def track_files() -> None:
         declared_files.clear()
 
 
-def declare_files() -> "list[Any]":
+def declare_files(is_forced: bool = False) -> "list[Any]":
     """Returns the tracked files that are open. The warden refuses a worker that has more in append mode."""
     files = [it for it in written_files if not it.closed] if written_files else []
-    if list(map(ref, files)) != declared_files:
+    if is_forced or list(map(ref, files)) != declared_files:
         statuses = {it.fileno(): os.fstat(it.fileno()) for it in files}.values()
         count = sum(stat.S_ISREG(it.st_mode) and it.st_nlink > 0 for it in statuses)
         warden.about_worker(os.getpid(), warden.FLUSHES, count)

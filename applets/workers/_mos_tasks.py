@@ -182,7 +182,8 @@ class Client:
         self.has_started = True
         if self.is_exempt:
             with suppress(OSError, ValueError):
-                effects.declare_files()
+                # The warden also learns that the files created so far are not a task's.
+                effects.declare_files(is_forced=self.policy.has_startup_code)
             return False
         return bool(self.policy.has_startup_code) and not tell_host(warden.IS_WATCHED)
 

@@ -55,6 +55,11 @@ fn retry_tasks_repeats_any_task() {
 }
 
 #[test]
+fn a_repeated_task_finds_no_incomplete_file_unannounced() {
+    run("cut_files");
+}
+
+#[test]
 fn a_crash_or_a_third_loss_fails_the_pool() {
     run("failures");
 }

@@ -7,12 +7,12 @@ use std::io;
 
 use crate::guest::host::Syscall;
 use crate::guest::shm::{self, Use};
-use crate::guest::task::{Current, Medium};
+use crate::guest::task::{Current, Medium, may_open_interface};
 use crate::sys::abi;
 use crate::sys::ids::Fd;
 use crate::syscall::queue::{QueueCall, is_queue_call};
 use crate::syscall::traces::{self, Trace};
-use crate::syscall::{fork, futex, table};
+use crate::syscall::{GuestMemory, fork, futex, table};
 
 /// These only read, or change the process itself. A store to a shared mapping is seen when it faults.
 #[rustfmt::skip]
@@ -45,6 +45,28 @@ pub(super) fn new_holder(call: &Syscall) -> Option<Holder> {
         "fcntl" if is_standard && duplicates => Some(Holder::Other),
         _ => None,
     }
+}
+
+/// The directory and the NUL-terminated path of a file that a syscall may create.
+pub(super) fn new_file(current: &Current, call: &Syscall) -> Option<(Fd, Vec<u8>)> {
+    let (directory, path, flags) = match (call.nr, call.args) {
+        (abi::SYS_OPEN, [path, flags, ..]) => (Fd(abi::AT_FDCWD), path, flags),
+        (abi::SYS_OPENAT, [_, path, flags, ..]) => (call.fd(), path, flags),
+        (abi::SYS_CREAT, [path, ..]) => (Fd(abi::AT_FDCWD), path, abi::O_CREAT),
+        _ => return None,
+    };
+    let path = Some(path).filter(|_| flags & abi::O_CREAT != 0 && !may_open_interface(call))?;
+    let path = current.memory().read_cstr(path, libc::PATH_MAX as usize);
+    Some((directory, path.ok()?))
+}
+
+/// Whether a syscall only reads a value of the program interface, such as `/proc/self/whereami`.
+fn reads_interface(current: &Current, call: &Syscall) -> bool {
+    const LONGEST: usize = 64;
+    let reads = |(_, flags): &(u64, u64)| flags & abi::O_CREAT != 0 && flags & abi::O_ACCMODE == 0;
+    let path = (call.as_open().filter(reads))
+        .and_then(|(path, _)| current.memory().read_cstr(path, LONGEST).ok());
+    path.is_some_and(|it| [&b"/proc/self/whereami\0"[..], b"/proc/self/nmigs\0"].contains(&&it[..]))
 }
 
 pub(super) struct Effects {
@@ -88,7 +110,7 @@ impl Effects {
             "ioctl" if [libc::FIOCLEX, libc::FIONCLEX].contains(&(command as _)) => false,
             "prctl" if call.args[0] == libc::PR_SET_NAME as u64 => false,
             "sched_setaffinity" if call.args[0] == 0 => false,
-            name if PRIVATE.contains(&name) => false,
+            name if PRIVATE.contains(&name) || reads_interface(current, call) => false,
             _ => match traces::trace(call.nr, &call.args) {
                 Trace::Nothing | Trace::Descriptor(_) => false,
                 Trace::Position(fd) => !self.has_own_offset(current, Fd(fd))?,

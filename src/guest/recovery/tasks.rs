@@ -17,7 +17,7 @@ use crate::sys::abi;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::timeout::scaled;
 use crate::syscall::traces;
-use crate::wire::tasks::{Event, REPORT, Report};
+use crate::wire::tasks::{AFTER_CREATION, BEFORE_CREATION, Event, REPORT, Report};
 
 /// The hook calls lseek(2) on this fd, with its channel as the offset and a [`Step`] as `whence`.
 const FD: Fd = Fd(-0x6d6f74);
@@ -63,6 +63,8 @@ pub(super) struct Tasks {
     needs_check: bool,
     /// The same, unless it has closed all new files again.
     has_opened: bool,
+    /// The thread of whose open with `O_CREAT` the warden has been told.
+    creator: Option<Pid>,
     /// The warden expects it on another host.
     is_leaving: bool,
     /// For how long the current task has computed. `None` if it has not begun on this host.
@@ -193,6 +195,13 @@ impl Tasks {
             Some(Holder::Other) => self.needs_check = true,
             None => {}
         }
+        if watched.channel == Report::EXEMPT
+            && !is_paused
+            && let Some((directory, path)) = effects::new_file(current, call)
+        {
+            (current.deputy()).notify_warden(BEFORE_CREATION, directory.arg(), &path)?;
+            self.creator = Some(call.tid());
+        }
         let is_ignored = (is_paused || watched.channel == Report::EXEMPT) && !call.is_exec();
         if !is_ignored && watched.is_lasting(current, call)? {
             log::debug!(target: "mos::tasks", "process {}: {}", current.home_pid(), traces::told(call.nr, &call.args));
@@ -225,6 +234,9 @@ impl Protection {
         call: &Syscall,
     ) -> io::Result<Option<i64>> {
         let (step, requests) = (Step::of(call), current.deputy().requests);
+        if self.tasks.creator.take_if(|it| *it == call.tid()).is_some() {
+            current.deputy().notify_before_writes(AFTER_CREATION)?;
+        }
         match step {
             Some(step) => {
                 self.tasks

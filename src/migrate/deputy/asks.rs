@@ -27,6 +27,13 @@ impl Deputy {
         }
     }
 
+    /// Like [`Deputy::ask_warden`], but with the next request and without a result. `text` follows the name.
+    pub(crate) fn notify_warden(&mut self, name: &str, about: u64, text: &[u8]) -> io::Result<()> {
+        let input = [b"/proc/self/", name.as_bytes(), b"\0", text].concat();
+        let args = [0, 1 | abi::O_CREAT, about, 0, 0, 0];
+        self.call_soon_with(abi::SYS_OPEN, args, 0, input)
+    }
+
     /// Whether no other process has the open file behind a descriptor.
     pub fn has_alone(&mut self, fd: i32) -> io::Result<bool> {
         Ok(self.ask_warden(HAS_ALONE, 0, fd as u64)? == 1)

@@ -222,6 +222,7 @@ impl Deputy {
             self.answer()?;
         }
         self.finish_writes()?;
+        self.writes.notice = None;
         if !self.later.is_empty() {
             if let Some((request, list)) = self.with_later(request, input) {
                 return self.send_now(&request, input, &list);

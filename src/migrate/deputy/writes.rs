@@ -58,6 +58,8 @@ pub(super) struct Writes {
     /// The `errno` of the last close in a batch.
     close_error: i64,
     failure: Option<String>,
+    /// A notification that is waiting for the next request, which a batch must not overtake.
+    pub(super) notice: Option<&'static str>,
 }
 
 impl Batch {
@@ -158,6 +160,14 @@ impl Deputy {
         self.advance_writes()
     }
 
+    /// Notifies the warden before any further write, unless that shares its batch with a close. The
+    /// notification may be repeated.
+    pub(crate) fn notify_before_writes(&mut self, name: &'static str) -> io::Result<()> {
+        self.notify_warden(name, 0, &[])?;
+        self.writes.notice = Some(name);
+        Ok(())
+    }
+
     /// Closes a file in the same request as its last writes. Returns the result.
     pub(crate) fn close_after_writes(&mut self, fd: Fd) -> io::Result<i64> {
         let batch = &mut self.writes.unsent;
@@ -197,6 +207,16 @@ impl Deputy {
             return Ok(());
         }
         let mut batch = std::mem::take(&mut self.writes.unsent);
+        let closes = batch
+            .steps
+            .last()
+            .is_some_and(|it| it.nr == FileStep::CLOSE);
+        if let Some(name) = self.writes.notice.take().filter(|_| !closes) {
+            // The other deferred syscalls must follow the batch.
+            let later = std::mem::take(&mut self.later);
+            self.ask_warden(name, 1, 0)?;
+            (self.later, self.requests) = (later, self.requests - 1);
+        }
         let (request, mut input) = (batch.encode(self.base), std::mem::take(&mut batch.data));
         self.send_now(&request, &input, &[])?;
         self.requests -= 1;

@@ -18,7 +18,7 @@ wrote() { [ "$(echo $(cat job/log))" = "$1" ] || fail "$case: $(cat job/log)"; }
 by_default() {
     for pool in pool executor spawn_pool; do gives right 1 $pool first; done
     gives right 1 pool quiet_initializer
-    gives right 1 limited_pool moves
+    for kind in moves asks_location; do gives right 1 limited_pool $kind; done
     gives right 1 limited_pool printed
     [ $(grep -c finished out) = 1 ] || fail "$(cat out)"
     options=--summary gives right 1 limited_pool wrote_before
@@ -72,6 +72,24 @@ on_request() {
     for kind in half_sent writes_before_loss installed_handler; do gives right 1 pool $kind; done
     gives right 1 pool large
     mosrun --retry-tasks true 2>&1 | grep -q 'needs --workers' || fail "without --workers"
+}
+
+cut_files() {
+    options=--retry-tasks
+    gives right 1 pool creates_files
+    for name in new empty absolute in_directory; do
+        [ "$(cat job/$name)" = whole ] || fail "$name: $(cat job/$name said)"
+    done
+    says 'removed the incomplete [^;]*/new'
+    for name in existing placeholder shared linked of_child; do
+        [ -e job/$name ] && ! grep -qx whole job/$name || fail "$name: $(cat said)"
+        says "; [^;]*/$name\\b[^;]* may be incomplete"
+    done
+    grep -q parent job/shared || fail "$(cat job/shared)"
+    ! grep -q '/out\b\|/closed' said && ! ls -A job | grep -q '^\.' || fail "$(cat said; ls -A job)"
+    # These files are not those of the lost task.
+    gives right 1 pool buffered; wrote 0; says '/log may be incomplete'
+    gives right 1 pool initializer_file; wrote 'started started'
 }
 
 failures() {

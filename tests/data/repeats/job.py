@@ -81,10 +81,43 @@ def import_installed(name):
     return importlib.import_module(name)
 
 
+def create_files():
+    """Skips the files that exist, and is lost while it writes the others."""
+    directory = os.open(".", os.O_RDONLY)
+    openers = {"in_directory": functools.partial(os.open, dir_fd=directory)}
+    with open("closed", "w"):
+        pass
+    names = "new", "empty", TOP + "/absolute", "in_directory", "shared", "linked"
+    if os.path.exists("lost"):
+        for name in names:
+            if not os.path.exists(name):
+                with open(name, "w") as file:
+                    print("whole", file=file)
+        return
+    for name in *names, "existing", "placeholder":
+        mode = "a" if name == "shared" else "w"
+        kept.append(open(name, mode, opener=openers.get(name)))  # noqa: SIM115
+        if name != "empty":
+            print("half", file=kept[-1], flush=True)
+    os.link("linked", "other_name")
+    subprocess.Popen("exec sleep 999 >of_child", shell=True)
+    while not os.path.exists("of_child"):
+        time.sleep(0.02)
+
+
+def open_log(_):
+    kept.append(open("log", "a"))  # noqa: SIM115
+    print("started", file=kept[-1], flush=True)
+
+
 def lost_task():
     is_lost = not os.path.exists(TOP + "/lost") or KIND == "always"
     if KIND == "writes":
         log(1)
+    elif KIND == "creates_files":
+        create_files()
+    elif KIND == "asks_location":
+        assert os.open("/proc/self/whereami", os.O_CREAT) or not is_lost
     elif KIND == "writes_at_home":
         wait_for("at_home")
         log(1)
@@ -170,6 +203,10 @@ def lose_workers():
     for _ in range(3 if KIND == "always" else 1):
         pid = waiting_worker("loss")
         kept.append(pid)
+        if KIND == "creates_files":
+            with open("shared", "a") as file:
+                print("parent", file=file)
+            move(int(subprocess.check_output(["pgrep", "-P", str(pid)])), "home")
         if node == "3":
             move(pid, node)
         os.makedirs("lost", exist_ok=True)
@@ -204,6 +241,8 @@ def make_pool():
         pool = ProcessPoolExecutor(1, context)
         return pool, pool.map
     initializer = log if KIND == "initializer" else abs if KIND in QUIET else None
+    if KIND == "initializer_file":
+        initializer = open_log
     pool = context.Pool(1, initializer, [1], 9 if POOL == "limited_pool" else None)
     return pool, pool.imap
 
@@ -228,7 +267,7 @@ def main():
     if POOL == "pool":
         FACTOR = "not what the pool has inherited"
     with pool:
-        if KIND not in ("first", *QUIET):
+        if KIND not in ("first", "initializer_file", *QUIET):
             assert list(run(task, [(0, b"")])) == [0]
         size = 65 << 20 if KIND == "large" else 0
         killer = threading.Thread(target=lose_workers, daemon=True)
@@ -243,6 +282,10 @@ if __name__ == "__main__":
     shared = multiprocessing.RawValue("i") if KIND == "stores" else None
     pipe = os.pipe()
     os.write(pipe[1], b"12")
+    if KIND == "creates_files":
+        for name, text in ("existing", "old"), ("placeholder", ""):
+            with open(name, "w") as file:
+                file.write(text)
     if KIND == "reads_fifo":
         os.mkfifo("fifo")
         os.write(os.open("fifo", os.O_RDWR), b"123")

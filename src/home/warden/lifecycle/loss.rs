@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::recovery::home_room_mb;
 use crate::home::mover::recovery::Protection;
 use crate::home::warden::Warden;
-use crate::home::warden::losses::{Command, Verdict, incomplete_files};
+use crate::home::warden::losses::{Command, Verdict, incomplete_files, incomplete_task_files};
 use crate::home::warden::migration::Mover;
 use crate::home::warden::outage::tell_user;
 use crate::home::warden::tree::{children_of, lineage};
@@ -57,7 +57,7 @@ impl Warden {
             self.pools.workers.contains(pid),
         );
         let (files, remedy) = match is_replaced {
-            true => (String::new(), "its pool can replace it"),
+            true => (self.clean_up_task(pid), "its pool can replace it"),
             false => (
                 incomplete_files(&self.tree, &[pid]),
                 remedy(cause.as_deref(), has_survive, is_worker),
@@ -77,11 +77,6 @@ impl Warden {
             .aftermath
             .on_loss(&self.tree, pid)
             .filter(|_| !is_replaced);
-        if is_replaced {
-            // They would compete with those of the repeated task.
-            self.aftermath
-                .kill(&Command::led_by(&Vec::from_iter(children_of(pid))));
-        }
         self.interrupt_traced_waits(pid);
         self.trap_watched();
         // Scripts look for this line. The stub prints it too, unless it is killed first.
@@ -92,6 +87,23 @@ impl Warden {
             let why = format!("{who} has died, and {}", failure.harm);
             self.kill_command(&failure.command, &why);
         }
+    }
+
+    /// Prepares for the repetition of a lost worker's task. Returns clauses on the files that it was writing.
+    fn clean_up_task(&mut self, worker: Pid) -> String {
+        let mut clauses = String::new();
+        if self.pools.workers.is_exempt(worker) {
+            self.refresh_active();
+            let removed = self.pools.creations.remove(&self.tree, worker);
+            if !removed.is_empty() {
+                clauses = format!("; removed the incomplete {}", removed.join(", "));
+            }
+            clauses += &incomplete_task_files(&self.tree, worker);
+        }
+        // They would compete with those of the repeated task.
+        let children = Command::led_by(&Vec::from_iter(children_of(worker)));
+        self.aftermath.kill(&children);
+        clauses
     }
 
     /// An ancestor that is traced for its CPU time gets its trap when it restarts its wait. It must

@@ -75,6 +75,7 @@ impl Warden {
         self.leases.forget(pid);
         self.readers.forget(pid);
         self.followers.forget(pid);
+        self.pools.creations.forget(pid);
         self.pins.forget(pid);
         self.holds.forget(pid);
         self.journals.forget(pid);

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 pub(super) use self::aftermath::Aftermath;
 pub(super) use self::command::Command;
-pub(super) use self::outputs::incomplete_files;
+pub(super) use self::outputs::{incomplete_files, incomplete_task_files};
 pub(super) use self::stall::Verdict;
 use crate::config::links::LinksConf;
 use crate::config::{Paths, read_ports, rejoin};

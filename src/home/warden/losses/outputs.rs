@@ -2,14 +2,31 @@
 
 use std::collections::BTreeSet;
 
+use super::Command;
 use crate::home::warden::tree::Tree;
 use crate::image::format::areas::{DELETED, is_for_monitors};
 use crate::sys::ids::Pid;
-use crate::sys::procfs;
+use crate::sys::{process, procfs};
 
 /// A clause for a message, or nothing if there are no such files.
 pub(crate) fn incomplete_files(tree: &Tree, pids: &[Pid]) -> String {
-    let paths = BTreeSet::from_iter(pids.iter().flat_map(|it| outputs(tree, *it)));
+    clause(pids.iter().flat_map(|it| outputs(tree, *it)).collect())
+}
+
+/// The same for a pool's worker and its descendants, without the standard output of the pool.
+pub(crate) fn incomplete_task_files(tree: &Tree, worker: Pid) -> String {
+    let members = Command::led_by(&[worker]).members();
+    let mut paths = BTreeSet::from_iter(members.iter().flat_map(|it| outputs(tree, *it)));
+    let parent = procfs::stat(worker.0).map_or(0, |it| it.ppid);
+    if process::same_open_file((worker.0, 1), (parent, 1)) == Some(true)
+        && let Ok(output) = procfs::descriptor(worker.0, 1)
+    {
+        paths.remove(&output);
+    }
+    clause(paths)
+}
+
+fn clause(paths: BTreeSet<String>) -> String {
     match paths.is_empty() {
         true => String::new(),
         false => format!("; {} may be incomplete", Vec::from_iter(paths).join(", ")),

@@ -1,11 +1,13 @@
 //! Serves the Python hook's requests about process pools. A new warden starts without this state.
 
 mod admission;
+mod creations;
 mod workers;
 
 use std::time::{Duration, Instant};
 
 use self::admission::{Admission, Request, Usage};
+use self::creations::Creations;
 use self::workers::{Role, Workers};
 use crate::home::warden::tree::children_of;
 use crate::sys::ids::Pid;
@@ -22,6 +24,7 @@ const EXEMPT: u64 = 0;
 const REVOKE: u64 = 1;
 const WATCH: u64 = 2;
 const REPEATED: u64 = 3;
+const ASK: u64 = 4;
 const NEW: u64 = 5;
 const FLUSHES: u64 = 6;
 const PID_MASK: u64 = (1 << 22) - 1;
@@ -30,6 +33,7 @@ const PID_MASK: u64 = (1 << 22) - 1;
 pub(super) struct Pools {
     admission: Admission,
     pub(super) workers: Workers,
+    pub(super) creations: Creations,
 }
 
 impl Pools {
@@ -43,6 +47,9 @@ impl Pools {
             NEW => self.workers.set_role(worker, Role::New),
             FLUSHES => (self.workers).set_flushed_files(worker, (value >> 25) as usize),
             _ => {}
+        }
+        if request != REPEATED && request != ASK {
+            self.creations.forget(worker);
         }
         let errno = match self.workers.is_replaced(worker) {
             true => libc::EOWNERDEAD,

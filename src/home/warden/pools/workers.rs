@@ -164,6 +164,11 @@ impl Workers {
         self.get(pid).is_some()
     }
 
+    /// Whether its task would be repeated even if it has written files.
+    pub(crate) fn is_exempt(&self, pid: Pid) -> bool {
+        self.get(pid).is_some_and(|it| it.role == Role::Exempt)
+    }
+
     pub(crate) fn is_replaceable(&self, pid: Pid, nmigs: u32) -> bool {
         self.get(pid)
             .is_some_and(|it| it.is_replaceable(pid, nmigs))

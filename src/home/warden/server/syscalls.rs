@@ -1,8 +1,10 @@
 //! Dispatches seccomp notifications. A handler returns `None` if it replies itself, now or later.
 
+use std::ffi::OsString;
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::FileExt;
 
 use crate::config::Disabled;
@@ -196,11 +198,11 @@ impl Warden {
     fn on_open(
         &mut self,
         call: &Notification,
-        path: u64,
+        address: u64,
         flags: u64,
         value: u64,
     ) -> Option<Response> {
-        let Ok(path) = mem::read_string(call.pid, path, MAX_NAME) else {
+        let Ok(path) = mem::read_string(call.pid, address, MAX_NAME) else {
             return Some(Response::Continue);
         };
         if path == interface::PRIORITY {
@@ -231,7 +233,19 @@ impl Warden {
                     self.summarize(|it| it.repeated_tasks += u64::from(is_repeated));
                     Some(response)
                 }
+                true if name == tasks::BEFORE_CREATION => {
+                    let file = address + path.len() as u64 + 1;
+                    let file = mem::read_string(call.pid, file, libc::PATH_MAX as usize);
+                    let file = OsString::from_vec(file.unwrap_or_default());
+                    (self.pools.creations).before_open(pid, Fd::from_arg(value), file.as_ref());
+                    Some(Response::Error(abi::ENOENT))
+                }
+                true if name == tasks::AFTER_CREATION => {
+                    self.pools.creations.after_open(pid);
+                    Some(Response::Error(abi::ENOENT))
+                }
                 true if name == tasks::REPORT => {
+                    self.pools.creations.forget(pid);
                     let channel = self
                         .pools
                         .workers
