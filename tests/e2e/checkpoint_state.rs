@@ -295,6 +295,26 @@ fn owners_groups_and_peers_are_restored() {
 }
 
 #[test]
+fn a_concealed_exit_status_is_not_saved_as_0() {
+    script(
+        r#"
+        [ $(id -u) != 0 ] || as="setpriv --bounding-set -sys_ptrace"
+        start_python --tree "import ctypes
+            PR_SET_DUMPABLE = 4
+            if not os.fork(): ctypes.CDLL(None).prctl(PR_SET_DUMPABLE, 0); os._exit(7)
+            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)" "
+            assert os.WEXITSTATUS(os.wait()[1]) == 7"
+        # Some kernels show it.
+        if mosmigrate --wait $p chkexit 2>said; then
+            wait $p; restart
+        else
+            said "exit status cannot be read"; completes
+        fi
+        "#,
+    );
+}
+
+#[test]
 fn an_orphan_is_saved_or_reported() {
     script(
         r#"
