@@ -38,6 +38,7 @@ mod nproc;
 mod playground;
 mod proc;
 mod queue;
+mod selection;
 mod simulate;
 mod syscalls;
 mod up;
@@ -77,7 +78,10 @@ impl Applet {
         if CONFIGURING.contains(&self.name) {
             unix::umask(PUBLIC);
         }
-        (self.run)(args)
+        match selection::for_viewing(self, args) {
+            Ok(()) => (self.run)(args),
+            Err(error) => fail(self.name, error),
+        }
     }
 }
 
@@ -330,6 +334,7 @@ fn about_all(args: &[OsString]) -> i32 {
             unix::umask(PUBLIC);
             install::run(&args[1..])
         }
+        _ if word == "--job" || word.starts_with("--job=") => selection::run_in_job(&args[1..]),
         "--help" | "-h" | "help" => {
             list();
             0
@@ -385,6 +390,7 @@ fn list() {
     );
     println!("To try mos without any setup: mos playground");
     println!("To spread a command over machines that ssh reaches: mos up HOST... -- COMMAND");
+    println!("To watch such a command in a Slurm job: mos --job ID ps, or mos --job ID mon");
 }
 
 #[cfg(test)]

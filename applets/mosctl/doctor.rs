@@ -12,7 +12,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::config::{Paths, Ports, read_ports};
+use crate::config::{HostNames, Paths, Ports, read_ports};
 use crate::node::{diagnose, read_report};
 use crate::sys::process::realtime_ns;
 use crate::wire::client::Client;
@@ -159,8 +159,11 @@ fn show(found: &Found) {
         println!("NODE             PROBLEM AND REMEDY");
     }
     let printable = |text: &str| text.replace(char::is_control, "?");
+    let names = HostNames::of(&Paths::from_env());
     for fault in &found.faults {
-        println!("{:<16} {}", fault.node, printable(&fault.what));
+        let host = fault.node.parse().ok().and_then(|it| names.of_number(it));
+        let host = host.map(|it| format!("{it}: ")).unwrap_or_default();
+        println!("{:<16} {host}{}", fault.node, printable(&fault.what));
         println!("{:<16}   -> {}", "", printable(&fault.cure));
     }
     for what in &found.ordered {

@@ -28,6 +28,9 @@ const GUESTS_PER_CPU: u32 = 8;
 /// After so long one is told what one waits for.
 const PATIENCE: Duration = Duration::from_secs(3);
 
+/// The functions that change nothing, whatever their arguments.
+pub(super) const QUERIES: [&str; 5] = ["whois", "status", "localstatus", "rstatus", "doctor"];
+
 /// Each function, the arguments that it takes at most, and what it does.
 const FUNCTIONS: &[(&str, usize, &str)] = &[
     ("stay", 0, "Disable automatic migration from this node"),

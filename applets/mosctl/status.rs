@@ -3,7 +3,7 @@
 use std::io;
 use std::net::Ipv4Addr;
 
-use crate::config::Paths;
+use crate::config::{HostNames, Paths};
 use crate::node::read_report;
 use crate::wire::batch_table;
 use crate::wire::control::{FromMosd, NodeInfo, ToMosd};
@@ -103,6 +103,12 @@ fn state(report: Option<&Report>) -> String {
     words.join(", ")
 }
 
+fn show_host(node: Ipv4Addr) {
+    if let Some(name) = HostNames::of(&Paths::from_env()).of_address(node) {
+        println!("Host:      {name}");
+    }
+}
+
 pub fn status(name: Option<&str>) -> io::Result<()> {
     let asked = ask(name)?;
     println!("Status:    {}", state(asked.report.as_ref()));
@@ -111,6 +117,7 @@ pub fn status(name: Option<&str>) -> io::Result<()> {
         asked.node.address,
         numbered(asked.node.number)
     );
+    show_host(asked.node.address);
     if let Some(partner) = &asked.partner {
         println!("Cluster:   {partner}");
     }
@@ -261,6 +268,7 @@ pub fn local_status() -> io::Result<()> {
         numbered(status.me.number),
         status.port
     );
+    show_host(status.me.address);
     if report.off {
         println!("Cluster:   none: this node is turned off (mossetpe turns it on)");
     } else {

@@ -8,7 +8,7 @@ mod table;
 use std::ffi::OsString;
 use std::io;
 
-use crate::config::Paths;
+use crate::config::{HostNames, Paths};
 use crate::sys::{accounts, process, unix};
 use crate::wire::batch_table;
 use crate::wire::client::Client;
@@ -72,12 +72,18 @@ pub fn command() -> Command {
         )
 }
 
+fn words(args: &[OsString]) -> Vec<String> {
+    let words = args[1..].iter();
+    words.map(|it| it.to_string_lossy().into_owned()).collect()
+}
+
+/// Whether `args` are valid and ask for a listing.
+pub(super) fn lists(args: &[OsString]) -> bool {
+    matches!(options::parse(&words(args)), Ok(Wanted::List(_)))
+}
+
 pub fn run(args: &[OsString]) -> i32 {
-    let words: Vec<String> = args[1..]
-        .iter()
-        .map(|word| word.to_string_lossy().into_owned())
-        .collect();
-    match options::parse(&words) {
+    match options::parse(&words(args)) {
         Ok(Wanted::Help) => {
             crate::applets::common::parse(command(), &["mosps".into(), "--help".into()])
                 .err()
@@ -87,10 +93,11 @@ pub fn run(args: &[OsString]) -> i32 {
             println!("mosps {}", env!("MOS_VERSION"));
             0
         }
-        Ok(Wanted::List(options)) => match show(&options) {
-            Ok(()) => 0,
-            Err(error) => fail("mosps", error),
-        },
+        Ok(Wanted::List(mut options)) => {
+            // Such a cluster has one job, which usually runs on another terminal.
+            options.any_tty |= Paths::from_env().is_temporary();
+            show(&options).map_or_else(|error| fail("mosps", error), |()| 0)
+        }
         Err(what) => {
             eprintln!("mosps: {what} (see \"mosps --help\")");
             USAGE
@@ -151,6 +158,12 @@ fn show(options: &Options) -> io::Result<()> {
         return Ok(());
     }
     let names = Names::new(options.naming, cluster::status(&mut client)?.nodes);
+    let hosts = HostNames::of(&Paths::from_env());
+    for row in &mut rows {
+        if let Place::Away(node) = row.info.place {
+            row.host = hosts.of_address(node);
+        }
+    }
     // What goes to a file or a pipe is not cut.
     let width = if options.wide {
         None
@@ -221,6 +234,7 @@ fn row(info: ProcInfo) -> Option<Row> {
         info,
         stat,
         gid,
+        host: None,
         job: None,
         queue: None,
     })

@@ -9,6 +9,8 @@ pub struct Row {
     pub info: ProcInfo,
     pub stat: Stat,
     pub gid: u32,
+    /// The name that `mos up` has for the node on which it runs remotely.
+    pub host: Option<String>,
     pub job: Option<JobId>,
     /// With `-S`: what it is shown for.
     pub queue: Option<Counts>,

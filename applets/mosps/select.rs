@@ -155,6 +155,7 @@ mod tests {
                 ..Stat::default()
             },
             gid: uid,
+            host: None,
             job: None,
             queue: None,
         }

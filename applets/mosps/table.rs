@@ -5,7 +5,7 @@ use crate::wire::control::{Begins, Expected, Frozen, Place, Returns};
 
 use super::options::{Format, Options};
 use super::row::Row;
-use crate::applets::cluster::Names;
+use crate::applets::cluster::{Names, Naming};
 use crate::applets::proc;
 use crate::applets::queue::progress::Counts;
 
@@ -123,6 +123,9 @@ fn columns<'a>(options: &'a Options, names: &'a Names, rows: &'a [Row]) -> Vec<C
         columns.push(left("UNSAVED", |row| {
             row.info.unsaved.clone().unwrap_or("-".into())
         }));
+    }
+    if options.naming == Naming::Numbers && rows.iter().any(|row| row.host.is_some()) {
+        columns.push(left("HOST", |row| row.host.clone().unwrap_or("-".into())));
     }
     columns.push(left("CMD", |row| command(options, row, rows)));
     columns
@@ -261,7 +264,6 @@ fn depth(row: &Row, rows: &[Row]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::applets::cluster::Naming;
     use crate::applets::proc::Stat;
     use crate::wire::control::{NodeInfo, ProcInfo};
     use std::net::Ipv4Addr;
@@ -295,6 +297,7 @@ mod tests {
             info,
             stat,
             gid: 0,
+            host: None,
             job: None,
             queue: None,
         }

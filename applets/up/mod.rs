@@ -28,6 +28,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::config::temporary::AGENT_ARGUMENTS;
 use crate::config::{self, Paths};
 use crate::ssh;
 use crate::sys::unix;
@@ -36,8 +37,10 @@ use rustix::fs::{Access, access};
 
 use crate::applets::common::{announce, fail, named, parse};
 
+pub(super) use slurm::forward::{forward_to_job, forwarded_to};
+
 /// The first argument of `mos up` when it runs as an agent.
-const AGENT: &str = "--agent";
+const AGENT: &str = AGENT_ARGUMENTS[1];
 /// The last argument of the agent on node 1.
 const HOME: &str = "--home";
 const LOCK_RETRY: Duration = Duration::from_millis(100);
@@ -59,7 +62,7 @@ impl Scope {
         match self {
             Scope::Personal => "--personal",
             Scope::System => "--system",
-            Scope::Temporary => "--temporary",
+            Scope::Temporary => AGENT_ARGUMENTS[2],
         }
     }
 

@@ -1,5 +1,7 @@
 //! Reads the Slurm allocation of this process, and starts job steps in it.
 
+pub(super) mod forward;
+
 use std::env;
 use std::io::{self, IsTerminal};
 use std::os::unix::process::CommandExt;
@@ -7,10 +9,10 @@ use std::process::Command;
 
 use super::link::{PROGRAM_TIMEOUT, report_delay, waiting_for};
 use super::protocol::Resources;
+use crate::config::temporary::SLURM_JOB_ID as JOB_ID;
 use crate::ssh::timed;
 use crate::sys::launch::set_variable;
 
-const JOB_ID: &str = "SLURM_JOB_ID";
 const CPUS: &str = "SLURM_JOB_CPUS_PER_NODE";
 /// The prefix under which the job's variables are passed through srun.
 const SAVED: &str = "MOS_SAVED_";
@@ -35,6 +37,10 @@ enum Error {
     SeveralTasks,
     #[error("Slurm job {0} is not running")]
     NotRunning(String),
+    #[error("Slurm job {0} belongs to another user")]
+    NotOwn(String),
+    #[error("Slurm job {0} is not running \"mos up -- COMMAND\", or its cluster is still starting")]
+    NoCluster(String),
     #[error("cannot run {0}: {1}")]
     Spawn(&'static str, io::Error),
     #[error("scontrol failed: {0}")]
@@ -101,19 +107,23 @@ impl Allocation {
 }
 
 impl Host {
-    /// Starts one task with all that the job has on this node, without blocking other steps.
     pub fn srun(&self) -> Command {
-        let mut srun = Command::new("srun");
-        for (name, _) in variables().filter(|it| !KEPT.contains(&it.0.as_str())) {
-            srun.env_remove(name);
-        }
-        srun.args(["--job-name=mos", "--nodes=1", "--ntasks=1", "--overlap"]);
-        srun.args(["--mem=0", "--mpi=none", "--export=ALL", "--quiet"]);
-        srun.arg(format!("--nodelist={}", self.name));
-        // A step has all CPUs by default. With --cpus-per-task, it may get fewer if nodes differ.
-        srun.arg("--cpu-bind=none");
-        srun
+        srun_on(&self.name)
     }
+}
+
+/// Starts one task with all that the job has on `node`, without blocking other steps.
+fn srun_on(node: &str) -> Command {
+    let mut srun = Command::new("srun");
+    for (name, _) in variables().filter(|it| !KEPT.contains(&it.0.as_str())) {
+        srun.env_remove(name);
+    }
+    srun.args(["--job-name=mos", "--nodes=1", "--ntasks=1", "--overlap"]);
+    srun.args(["--mem=0", "--mpi=none", "--export=ALL", "--quiet"]);
+    srun.arg(format!("--nodelist={node}"));
+    // A step has all CPUs by default. With --cpus-per-task, it may get fewer if nodes differ.
+    srun.arg("--cpu-bind=none");
+    srun
 }
 
 fn variables() -> impl Iterator<Item = (String, std::ffi::OsString)> {

@@ -24,6 +24,7 @@ pub(crate) mod rejoin;
 mod save;
 mod secret;
 mod security;
+pub(crate) mod temporary;
 mod userview;
 mod watch;
 
@@ -43,6 +44,7 @@ pub use optimization::{Disabled, Optimization};
 pub use partners::Partner;
 pub use paths::Paths;
 pub use personal::host_name;
+pub(crate) use personal::{HostNames, host_label};
 pub use private::PrivateConf;
 pub use queue::QueueConf;
 pub use save::{remove, save};

@@ -1,12 +1,12 @@
 //! `outage-timeout`: how long jobs wait for an unreachable node.
 
-use std::fmt::Display;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use super::lines::{data_lines, read_text};
-use super::{ConfigError, Paths};
+use super::{ConfigError, Paths, host_label};
 use crate::sys::outage::NETWORK_TIMEOUT;
 use crate::sys::timeout::scaled;
 
@@ -37,17 +37,26 @@ pub(crate) fn timeout() -> Duration {
 }
 
 /// What a user is told when `node` becomes unreachable.
-pub(crate) fn notice(node: impl Display) -> String {
+pub(crate) fn notice(node: impl Into<IpAddr>) -> String {
+    let node = label(node.into());
     format!("{node} is unreachable; waiting up to {} for it", limit())
 }
 
 /// The same if only its kernel answers. `has_limit` means that the timeout applies.
-pub(crate) fn silence_notice(node: impl Display, has_limit: bool) -> String {
+pub(crate) fn silence_notice(node: Ipv4Addr, has_limit: bool) -> String {
     let limit = has_limit.then(|| format!(" up to {}", limit()));
     format!(
-        "{node} does not respond; processes that cannot continue elsewhere wait{} for it",
+        "{} does not respond; processes that cannot continue elsewhere wait{} for it",
+        host_label(node),
         limit.unwrap_or_default()
     )
+}
+
+pub(crate) fn label(node: IpAddr) -> String {
+    match node {
+        IpAddr::V4(node) => host_label(node),
+        other => other.to_string(),
+    }
 }
 
 fn limit() -> String {

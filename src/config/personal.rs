@@ -8,8 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use super::node::read_mosip;
-use super::{Config, Member, Paths};
+use super::{Config, Hosts, Member, Paths, UserView, read_table, temporary};
 use crate::sys::unix;
+
+const SLURM_ADVICE: &str = "; to watch a Slurm job, use \"mos --job ID ps\"";
 
 /// This machine's host name, with characters replaced that do not suit a file name or a field.
 ///
@@ -22,6 +24,42 @@ pub fn host_name() -> io::Result<String> {
         "" => "localhost".into(),
         name => name.replace(|c: char| !c.is_alphanumeric() && !"-.".contains(c), "_"),
     })
+}
+
+/// The names of the nodes of a cluster that `mos up` has created. Other clusters have none.
+pub(crate) struct HostNames {
+    hosts: Hosts,
+    paths: Paths,
+}
+
+impl HostNames {
+    pub(crate) fn of(paths: &Paths) -> HostNames {
+        HostNames {
+            hosts: Hosts::parse(&read_table(&paths.etc().join(Paths::UP_NAMES))),
+            paths: paths.clone(),
+        }
+    }
+
+    pub(crate) fn of_address(&self, node: Ipv4Addr) -> Option<String> {
+        self.hosts.name(node)
+    }
+
+    pub(crate) fn of_number(&self, number: u32) -> Option<String> {
+        let view = UserView::read(&self.paths.userview(), &self.hosts).ok()?;
+        self.of_address(view.address(number)?)
+    }
+}
+
+/// How messages refer to a node: by the name that was given to `mos up`, or else by its address.
+/// This never waits for a name service.
+pub(crate) fn host_label(node: Ipv4Addr) -> String {
+    let name = HostNames::of(&Paths::from_env()).of_address(node);
+    name.unwrap_or_else(|| node.to_string())
+}
+
+fn has_slurm() -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).any(|dir| dir.join("scontrol").exists())
 }
 
 impl Paths {
@@ -44,7 +82,14 @@ impl Paths {
         match self.up_option() {
             Some(option) => format!("run mos up{option} on node 1"),
             None if self.secret().exists() => "start it with \"mosd\"".into(),
-            None => "create a cluster with \"mos up HOST\", or configure the node and start it with \"mosd\"".into(),
+            None if self.is_temporary() => "the temporary cluster has ended".into(),
+            None => match &temporary::homes()[..] {
+                [] => format!(
+                    "create a cluster with \"mos up HOST\", or configure the node and start it with \"mosd\"{}",
+                    if has_slurm() { SLURM_ADVICE } else { "" }
+                ),
+                homes => temporary::how_to_select(homes),
+            },
         }
     }
 

@@ -161,6 +161,17 @@ fn a_temporary_cluster_is_independent_and_counts_only_working_hosts() {
 }
 
 #[test]
+fn a_temporary_cluster_can_be_watched() {
+    let lines = [
+        "views find it",
+        "changes, other users and other jobs do not",
+        "one of several is selected",
+        "a kept cluster takes precedence",
+    ];
+    expect("watch", &lines);
+}
+
+#[test]
 fn the_nodes_use_the_chosen_interface() {
     let lines = [
         "a standing cluster keeps its network",

@@ -15,6 +15,7 @@ fn a_command_is_spread_over_an_allocation() {
             "eight nodes",
             "resources are those of the job",
             "jobs share nodes",
+            "a job is watched by its ID",
             "signals end the command",
             "warning signals leave the nodes",
             "a shell in a step can start it",

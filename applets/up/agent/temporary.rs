@@ -17,6 +17,7 @@ use crate::applets::common::named;
 use crate::applets::up::{job, slurm, verify};
 use crate::applets::{cleanup, cluster};
 use crate::config::links::{LinksConf, Route};
+use crate::config::temporary::PREFIX;
 use crate::config::{Paths, host_name, read_ports};
 use crate::sys::unix::{self, Fork, SIGCHLD, SIGKILL, SIGSTOP, SIGTERM, SignalFd};
 use crate::sys::{procfs, sharers, socket, tracked};
@@ -36,6 +37,7 @@ const REAP_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Node {
     pub paths: Paths,
     is_home: bool,
+    /// Other commands also find the node by this fd; see [`crate::config::temporary`].
     _lock: File,
     _binary: File,
 }
@@ -121,7 +123,7 @@ impl Drop for Node {
 
 fn create_directory() -> io::Result<(PathBuf, File)> {
     // Machines may share the parent directory, but not their locks.
-    let prefix = format!("mos-up-{}+", host_name()?);
+    let prefix = format!("{PREFIX}{}+", host_name()?);
     // The name is used without quoting in configuration files, PATH and ssh commands.
     let is_plain = |c: char| c.is_alphanumeric() || "/._-+@".contains(c);
     let chosen = std::env::var("TMPDIR").ok();

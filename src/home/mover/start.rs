@@ -106,6 +106,7 @@ impl Begins {
 pub fn no_way(node: impl Display, why: &str) -> String {
     let node = node.to_string();
     let why = why.strip_prefix(&format!("{node}: ")).unwrap_or(why);
+    let node = node.parse().map_or(node, crate::config::host_label);
     format!("failed migrating to {node}: {why}")
 }
 

@@ -160,7 +160,8 @@ impl Watched {
         self.monitors = monitors;
         if is_cancelled && self.state == State::Unreachable {
             let what = format!(
-                "process {pid} killed: its signal handler cannot run while {node} is unreachable"
+                "process {pid} killed: its signal handler cannot run while {} is unreachable",
+                config::host_label(node)
             );
             log::warn!("{what}");
             tell_user(tree, pid, &what);

@@ -34,6 +34,7 @@ echo "a port in use is avoided"
 
 kill_mosd 2
 exits 1 mosctl doctor
+says "^2  *big: "
 says "run mos up"
 lacks " /etc/mosix"
 follow

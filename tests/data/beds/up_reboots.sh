@@ -78,7 +78,7 @@ echo "logind announces a shutdown"
 migrate_job 2
 halt 2
 boot 2
-waitfor grep "process $job (sh) was lost on 10.88.0.2: that node has rebooted" "$D/errors"
+waitfor grep "process $job (sh) was lost on host2: that node has rebooted" "$D/errors"
 waitfor awk '/node 2 .* has rebooted; mosd started/ { n++ } END { exit n != 2 }' "$(etc 1)/var/mosd.log"
 echo "a reboot is reported"
 

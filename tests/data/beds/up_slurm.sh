@@ -91,12 +91,47 @@ echo "resources are those of the job"
 
 for name in one two; do submit $name "mos up -- -L $pool $name" -w 'host[2-3]'; done
 for name in one two; do place $name 2 host3; done
+id_of() { squeue -h -n "$1" -o %i; }
+exits 0 mos --job "$(id_of two)" ps
+says " host3 .*pool_job.py two"
+lacks "pool_job.py one"
 scancel -n one
 finished one CANCELLED
 touch two.end
 finished two COMPLETED
 says_only "sum 2470"
 echo "jobs share nodes"
+
+# The cluster's home is not the job's first node.
+submit watched "echo running; sleep infinity" -w 'host[2-3]'
+waitfor grep running watched.out
+id=$(id_of watched)
+exits 1 mos --job "$id" ps
+says "job $id is not running \"mos up"
+me srun --jobid "$id" --overlap -N1 -n1 -w host3 mos up -- -L $pool watched >step.out 2>&1 &
+step=$!
+place watched 3 host2
+exits 0 mos --job="$id" ps
+says " host2 .*pool_job.py watched"
+exits 0 script -qec "mos --job $id ps -w" /dev/null </dev/null
+says " host2 .*pool_job.py watched"
+me sh -c 'echo $$ >web.pid; exec mos --job $0 mon --web' "$id" >web.out 2>&1 &
+waitfor grep Dashboard web.out
+grep -q "ssh -L 8253:127.0.0.1:8253 host3" web.out
+kill -INT "$(cat web.pid)"
+exits 0 mos --job "$id" migrate --wait "$(head -n 1 watched.pids)" home
+exits 2 mos --job "$id" down
+user=root
+exits 1 mos --job "$id" ps
+says "belongs to another user"
+user=tester
+touch watched.end
+wait $step
+scancel "$id"
+waitfor has_ended watched
+exits 1 mos --job "$id" ps
+says "job $id is not running$"
+echo "a job is watched by its ID"
 
 cat >saves <<'END'
 trap '/bin/echo saved; exit' TERM

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::recovery::home_room_mb;
+use crate::config::host_label;
 use crate::home::mover::recovery::Protection;
 use crate::home::warden::Warden;
 use crate::home::warden::losses::{Command, Verdict, incomplete_files, incomplete_task_files};
@@ -49,7 +50,7 @@ impl Warden {
             "process {pid} ({})",
             procfs::comm(pid.0).unwrap_or_default()
         );
-        let place = node.map_or("its node".to_owned(), |it| it.to_string());
+        let place = node.map_or("its node".to_owned(), host_label);
         let why = cause.as_deref().unwrap_or("the connection to it has ended");
         let is_replaced = self.pools.workers.on_loss(pid, process.settings().nmigs);
         let (has_survive, is_worker) = (
@@ -68,8 +69,8 @@ impl Warden {
             pid,
             &format!("{who} was lost on {place}: {why}{files}; {remedy}"),
         );
-        if let Some(node) = node {
-            self.summarize(|it| it.note(format!("processes were lost with node {node}")));
+        if node.is_some() {
+            self.summarize(|it| it.note(format!("processes were lost with node {place}")));
         }
         let change = (node.zip(cause)).map(|(node, cause)| Change::LostOn(node, cause));
         Event::of(pid, change.unwrap_or(Change::Lost(node))).report();
@@ -80,8 +81,10 @@ impl Warden {
         self.interrupt_traced_waits(pid);
         self.trap_watched();
         // Scripts look for this line. The stub prints it too, unless it is killed first.
-        if node.is_some() && (failure.is_some() || !self.tree.stderr().is_behind(pid, 2)) {
-            tell_user(&self.tree, pid, &format!("Lost communication with {place}"));
+        if let Some(node) = node
+            && (failure.is_some() || !self.tree.stderr().is_behind(pid, 2))
+        {
+            tell_user(&self.tree, pid, &format!("Lost communication with {node}"));
         }
         if let Some(failure) = failure {
             let why = format!("{who} has died, and {}", failure.harm);

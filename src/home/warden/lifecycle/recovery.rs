@@ -165,10 +165,10 @@ impl Warden {
     }
 
     pub(super) fn report_recovery(&mut self, pid: Pid, lost: Option<Ipv4Addr>, node: Ipv4Addr) {
-        let lost = lost.map_or("its node".to_owned(), |it| it.to_string());
+        let lost = lost.map_or("its node".to_owned(), config::host_label);
         let place = match node == self.home() {
             true => "at home".to_owned(),
-            false => format!("on {node}"),
+            false => format!("on {}", config::host_label(node)),
         };
         self.summarize(|it| it.note(format!("a process was recovered after its loss on {lost}")));
         let text = format!("has no connection to {lost} and continues {place}");
