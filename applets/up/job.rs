@@ -1,4 +1,4 @@
-//! `mos up -- COMMAND`: runs one command on a temporary cluster.
+//! `mos up -- COMMAND`: runs one command on a temporary cluster, or on the kept one.
 //!
 //! Each agent removes its node when its input ends, so this process may be killed at any time.
 
@@ -14,12 +14,12 @@ use libc::{SIGALRM, SIGURG, SIGXCPU};
 
 use super::protocol::Request;
 use super::setup::{self, Node, Options};
-use super::slurm::Allocation;
+use super::slurm::{self, Allocation};
 use crate::applets::common::{announce, fail};
-use crate::applets::workers;
+use crate::applets::{mosrun, workers};
 use crate::config::Paths;
 use crate::link::control;
-use crate::sys::launch::{NOT_STARTED, interface_open, with_initial_dispositions};
+use crate::sys::launch::{NOT_STARTED, interface_open, set_variable, with_initial_dispositions};
 use crate::sys::unix::{
     self, SIGCHLD, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SignalFd,
 };
@@ -57,6 +57,10 @@ fn run_on_cluster(options: &Options, words: &[OsString]) -> io::Result<ExitStatu
     }
     // A Slurm job may have inherited the count of the job that submitted it.
     workers::forget_count();
+    let kept = Paths::from_env();
+    if options.hosts.is_empty() && !slurm::is_in_job() && kept.secret().exists() {
+        return run_on_kept(&kept, options, words);
+    }
     let allocation = options
         .hosts
         .is_empty()
@@ -76,6 +80,20 @@ fn run_on_cluster(options: &Options, words: &[OsString]) -> io::Result<ExitStatu
         }
     });
     status
+}
+
+/// Becomes the command, and returns only if mosrun does.
+fn run_on_kept(paths: &Paths, options: &Options, words: &[OsString]) -> io::Result<ExitStatus> {
+    if options.port.is_some() || options.interfaces.is_some() {
+        return Err(io::Error::other(
+            "--port and --interface apply only to a new cluster; name its hosts",
+        ));
+    }
+    if !paths.is_system() && paths.up_option().is_some() {
+        set_variable("PATH", Some(&path_with_commands(paths)));
+    }
+    let status = mosrun::run(&[&["mosrun".into(), "--workers".into()], words].concat());
+    Ok(ExitStatus::from_raw(status << 8))
 }
 
 /// Discards what `work` prints on stdout, which is reserved for the command.
@@ -124,10 +142,16 @@ fn execute(nodes: &mut [Node], words: &[OsString]) -> io::Result<ExitStatus> {
     }
 }
 
-fn mosrun(paths: &Paths) -> Command {
+/// The value of `PATH` with which a job finds the commands of its node.
+fn path_with_commands(paths: &Paths) -> OsString {
     let mut path = paths.root().join("bin").into_os_string();
     path.push(":");
     path.push(std::env::var_os("PATH").unwrap_or("/usr/bin:/bin".into()));
+    path
+}
+
+fn mosrun(paths: &Paths) -> Command {
+    let path = path_with_commands(paths);
     let mut mosrun = Command::new("/proc/self/exe");
     mosrun.arg0("mosrun").arg("--workers");
     mosrun.env("MOSIX_ROOT", paths.root()).env("PATH", path);

@@ -7,9 +7,11 @@
 //! nodes last only as long as their agents, which srun may start instead of ssh (`slurm`).
 
 mod agent;
+mod doubts;
 mod encryption;
 mod interface;
 mod job;
+mod job_options;
 mod link;
 mod login;
 mod ports;
@@ -25,7 +27,7 @@ mod verify;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::config::temporary::AGENT_ARGUMENTS;
@@ -35,7 +37,8 @@ use crate::sys::unix;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use rustix::fs::{Access, access};
 
-use crate::applets::common::{announce, fail, named, parse};
+use crate::applets::common::{USAGE, announce, fail, named, parse};
+use doubts::Doubt;
 
 pub(super) use slurm::forward::{forward_to_job, forwarded_to};
 
@@ -134,32 +137,22 @@ fn hosts(help: &'static str) -> Arg {
 }
 
 pub fn command_up() -> Command {
-    let summary = switch(
-        "summary",
-        "When COMMAND ends, report its use of the cluster",
-    );
     without_command()
-        .arg(summary.requires("COMMAND"))
-        .arg(
-            switch(
-                "retry-tasks",
-                "Repeat the tasks of lost Python workers, even if they write",
-            )
-            .requires("COMMAND"),
-        )
+        .args(job_options::args())
         .arg(
             Arg::new("COMMAND")
                 .last(true)
                 .num_args(1..)
                 .value_parser(value_parser!(OsString))
                 .conflicts_with_all(["system", "rejoin"])
-                .help("Run this under mosrun --workers on a temporary cluster"),
+                .help("Run this under mosrun --workers on a temporary or the kept cluster"),
         )
         .after_help(
             "Examples:
   mos up beta gamma -- python3 job.py  Use two more machines for one command
   mos up -- python3 job.py             In sbatch or salloc: use the job's nodes
-  mos up beta gamma                    Keep a cluster until mos down",
+  mos up beta gamma                    Keep a cluster until mos down
+  mos up -- python3 job.py             Outside Slurm: use that cluster",
         )
 }
 
@@ -187,9 +180,7 @@ fn host_after_options(args: &[OsString]) -> Option<String> {
         return None;
     };
     let word = first.to_string_lossy();
-    // The name of a script can also be a valid domain name.
-    let is_script = |it: &OsString| Path::new(it).extension().is_some() && Path::new(it).is_file();
-    let is_command = is_program(&word) || rest.iter().chain([first]).any(is_script);
+    let is_command = is_program(&word) || rest.iter().chain([first]).any(doubts::is_script);
     let is_standing = before.get_flag("system") || before.contains_id("rejoin");
     let is_host = match before.contains_id("HOST") {
         true => !is_command,
@@ -273,16 +264,33 @@ pub fn run_up(args: &[OsString]) -> i32 {
         Some(_) => without_command(),
         None => command_up(),
     };
+    let mut doubts = Doubt::missing_separators(args);
+    if let Some(advice) = doubts.first().and_then(Doubt::advice)
+        && let Err(error) = command_up().try_get_matches_from(args)
+        && error.use_stderr()
+    {
+        // The parser's own tip puts "--" before the first unknown option.
+        let error = error.to_string();
+        eprintln!(
+            "{}\n{advice}",
+            error.split("\n\n").next().unwrap_or_default()
+        );
+        return USAGE;
+    }
+    doubts.extend(
+        ambiguous
+            .filter(|it| !is_program(it))
+            .map(Doubt::Misspelled),
+    );
     run(command, args, |scope, hosts, matches| {
         if scope == Scope::Personal {
             refuse_in_mrc_job()?;
         }
         let rejoin = matches.get_one::<String>("rejoin").map(|it| it == "yes");
-        let ambiguous = ambiguous.as_deref().filter(|it| !is_program(it));
         setup::run(
             scope,
             &setup::Options {
-                ambiguous,
+                doubts: &doubts,
                 ..options(hosts, matches)
             },
             rejoin,
@@ -293,7 +301,7 @@ pub fn run_up(args: &[OsString]) -> i32 {
 fn options<'a>(hosts: &'a [String], matches: &'a ArgMatches) -> setup::Options<'a> {
     setup::Options {
         hosts,
-        ambiguous: None,
+        doubts: &[],
         port: matches.get_one("port").copied(),
         interfaces: matches.get_one("interface"),
     }
@@ -336,14 +344,8 @@ fn run(
         .cloned()
         .collect();
     if let Ok(Some(words)) = matches.try_get_many::<OsString>("COMMAND") {
-        let given = ["summary", "retry-tasks"]
-            .into_iter()
-            .filter(|it| matches.get_flag(it));
-        let words = Vec::from_iter(
-            given
-                .map(|it| format!("--{it}").into())
-                .chain(words.cloned()),
-        );
+        let mut words = Vec::from_iter(words.cloned());
+        words.splice(..0, job_options::words(&matches));
         return job::run(&options(&hosts, &matches), &words);
     }
     let locked = scope.paths().and_then(|_| scope.lock());

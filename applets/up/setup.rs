@@ -11,6 +11,7 @@ use crate::config::{Paths, Secret, read_text};
 use crate::sys::socket;
 use crate::sys::terminal::printable;
 
+use super::doubts::{self, Doubt};
 use super::interface::{self, Interfaces};
 use super::link::{Link, parallel};
 use super::ports::Port;
@@ -34,8 +35,7 @@ impl Node {
 /// What the command line says about the cluster.
 pub struct Options<'a> {
     pub hosts: &'a [String],
-    /// One of the hosts, which may be a misspelled command.
-    pub ambiguous: Option<&'a str>,
+    pub doubts: &'a [Doubt],
     pub port: Option<u16>,
     pub interfaces: Option<&'a Interfaces>,
 }
@@ -176,19 +176,18 @@ impl Setup {
         let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
         self.check_identity(FIRST, None, &local.facts)?;
         local.ask(&Request::Check)?;
-        let (name, mut links) = match &self.allocation {
+        let is_new = |it: &&Doubt| self.roster.find(it.word()).is_none();
+        let doubts = Vec::from_iter(options.doubts.iter().filter(is_new));
+        let (name, links) = match &self.allocation {
             Some(Allocation { home, others }) => {
                 local.ask(&Request::Limit(home.resources))?;
                 (home.name.clone(), login::to_allocated(others))
             }
             None => (
                 local.facts.hostname.clone(),
-                login::to_all(self.scope, &hosts, true),
+                doubts::log_in(self.scope, &hosts, &doubts)?,
             ),
         };
-        if let Some(word) = options.ambiguous {
-            explain_ambiguous(word, &hosts, &mut links)?;
-        }
         let links = Vec::from_iter(links.into_iter().map(|it| self.on_chosen_network(it?)));
         let checks = parallel("checking", links.len(), &|at| match &links[at] {
             Ok(link) => link.ask(&Request::Check),
@@ -424,6 +423,7 @@ impl Setup {
             Scope::System => println!("All users can use mosrun. For batch jobs, see mosbatch(1)."),
             _ => println!("{}", self.nodes[0].link.ask(&Request::LinkCommands)?),
         }
+        println!("To spread a process pool or a build, add --workers, or use: mos up -- COMMAND");
         if Paths::from_env() != self.paths {
             println!(
                 "Commands use another node by default. For this one: export MOSIX_ROOT=\"{}\"",
@@ -432,29 +432,6 @@ impl Setup {
         }
         Ok(self.complete && healthy)
     }
-}
-
-/// Says that `word` is no command either if its login has failed. Fails if there is no such host,
-/// so that a misspelled command creates no cluster.
-fn explain_ambiguous(word: &str, hosts: &[&str], links: &mut [io::Result<Link>]) -> io::Result<()> {
-    let Some(Err(why)) = hosts
-        .iter()
-        .position(|it| *it == word)
-        .map(|at| &mut links[at])
-    else {
-        return Ok(());
-    };
-    let both = format!("no such command, and no usable host: {why}");
-    if !both.contains("Could not resolve") {
-        *why = io::Error::other(both);
-        return Ok(());
-    }
-    // An agent without a node then removes its copy.
-    links
-        .iter()
-        .flatten()
-        .for_each(|it| drop(it.adopt_binary()));
-    Err(io::Error::other(format!("{word}: {both}")))
 }
 
 fn show(member: &Member, note: &str) {

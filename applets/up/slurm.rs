@@ -29,7 +29,7 @@ const KEPT: [&str; 7] = [
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
-    #[error("no hosts; name them, as in \"mos up HOST... -- COMMAND\", or use sbatch or salloc")]
+    #[error("no hosts and no kept cluster; use \"mos up HOST... -- COMMAND\", sbatch or salloc")]
     NoJob,
     #[error("heterogeneous Slurm jobs are not supported; request all nodes in one component")]
     Heterogeneous,

@@ -172,6 +172,16 @@ fn a_temporary_cluster_can_be_watched() {
 }
 
 #[test]
+fn the_obvious_command_line_works_or_is_corrected() {
+    let lines = [
+        "a missing separator is suggested",
+        "options are passed on",
+        "the kept cluster is used",
+    ];
+    expect("obvious", &lines);
+}
+
+#[test]
 fn the_nodes_use_the_chosen_interface() {
     let lines = [
         "a standing cluster keeps its network",
