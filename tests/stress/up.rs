@@ -182,6 +182,12 @@ fn the_obvious_command_line_works_or_is_corrected() {
 }
 
 #[test]
+fn the_commands_of_the_tutorial_work() {
+    let lines = ["it runs", "it can be watched", "it survives", "it is kept"];
+    expect("tutorial", &lines);
+}
+
+#[test]
 fn the_nodes_use_the_chosen_interface() {
     let lines = [
         "a standing cluster keeps its network",

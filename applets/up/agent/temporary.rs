@@ -24,7 +24,7 @@ use crate::sys::{procfs, sharers, socket, tracked};
 
 /// Tried after `TMPDIR`.
 const PARENTS: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
-/// Exists once the directory has been locked.
+/// Exists once the directory has been locked, and holds the pid of the process that removes it.
 const MARKER: &str = "up.temporary";
 /// For the configuration and the log, in bytes.
 const MIN_SPACE: u64 = 1 << 20;
@@ -153,7 +153,7 @@ fn create_locked(root: &Path) -> io::Result<File> {
         }
         // Some network filesystems have no locks.
         if let Ok(true) = unix::try_lock(&directory) {
-            fs::write(root.join(MARKER), "\n")?;
+            fs::write(root.join(MARKER), format!("{}\n", std::process::id()))?;
         }
         Ok(directory)
     };
