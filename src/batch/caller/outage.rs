@@ -56,6 +56,7 @@ impl OutageWatch {
 fn watch(stream: &TcpStream, signals: &mpsc::Receiver<(i32, Instant)>) -> io::Result<Option<i32>> {
     let (node, timeout) = (config::links::peer_node(stream)?, outage::timeout(stream)?);
     let (mut monitor, mut undelivered) = (Monitor::default(), Vec::new());
+    let name = config::outage::label(node);
     let mut silent_checks = 0;
     while monitor.silence() < timeout {
         match signals.recv_timeout(INTERVAL) {
@@ -75,19 +76,19 @@ fn watch(stream: &TcpStream, signals: &mpsc::Receiver<(i32, Instant)>) -> io::Re
                 && down_nodes::contains(&config::Paths::from_env(), node);
             silent_checks = if is_silent { silent_checks + 1 } else { 0 };
             if silent_checks == scaled(outage::NETWORK_TIMEOUT).as_secs() / INTERVAL.as_secs() {
-                tell_user(&format!("{node} does not respond; waiting for it"));
+                tell_user(&format!("{name} does not respond; waiting for it"));
             }
             continue;
         }
         if let Some(signal) = cancellation(&undelivered) {
             tell_user(&format!(
-                "{node} is unreachable; the job will be killed when it responds"
+                "{name} is unreachable; the job will be killed when it responds"
             ));
             outage::abandon(stream);
             return Ok(Some(signal));
         }
         if removal::is_removed(&config::Paths::from_env(), node) {
-            tell_user(&format!("{node} has been removed from the cluster"));
+            tell_user(&format!("{name} has been removed from the cluster"));
             break;
         }
         if !was_unreachable {

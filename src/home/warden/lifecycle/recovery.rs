@@ -136,7 +136,7 @@ impl Warden {
     /// A mover has failed to resume `pid` on `node`.
     pub(super) fn on_recovery_failed(&mut self, pid: Pid, node: Ipv4Addr, refusal: &Refusal) {
         let failure = Failure {
-            node,
+            node: config::host_label(node),
             why: refusal.why.clone(),
             is_final: node == self.home()
                 && refusal.retry == Retry::AfterChange

@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::Instant;
 
+use crate::config::host_label;
 use crate::home::mover::recovery;
 use crate::home::warden::Warden;
 use crate::home::warden::outage::{channels, tell_user};
@@ -34,7 +35,8 @@ impl Warden {
         }
         self.report_silence(pid, node);
         if response == Response::Cancelled {
-            let why = format!("its signal handler cannot run while {node} does not respond");
+            let name = host_label(node);
+            let why = format!("its signal handler cannot run while {name} does not respond");
             tell_user(&self.tree, pid, &format!("process {pid} killed: {why}"));
             // It may have been killed meanwhile.
             let _ = unix::kill(pid.0, SIGKILL);
@@ -54,7 +56,7 @@ impl Warden {
         };
         if !self.probes.is_reported(node) && !self.tree.iter().any(prevents_notice) {
             tell_user(&self.tree, pid, &self.probes.report(node));
-            self.summarize(|it| it.note(format!("node {node} did not respond")));
+            self.summarize(|it| it.note(format!("node {} did not respond", host_label(node))));
         }
     }
 

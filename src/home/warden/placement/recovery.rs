@@ -40,7 +40,8 @@ pub struct Loss {
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("it could not resume on {node}: {why}")]
 pub(crate) struct Failure {
-    pub node: Ipv4Addr,
+    /// As messages name it.
+    pub node: String,
     pub why: String,
     /// Neither another node nor free memory would help.
     pub is_final: bool,
@@ -360,7 +361,7 @@ mod tests {
             match next(&mut recoveries, 1, now) {
                 Ok(Some(number)) => {
                     let failure = Failure {
-                        node: node(number),
+                        node: node(number).to_string(),
                         why: "broken".to_owned(),
                         is_final: number == 1 && is_final_at_home,
                     };
