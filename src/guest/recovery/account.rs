@@ -4,11 +4,17 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use super::budget::{Budget, Work};
+use super::link::{self, Sample};
 use crate::guest::task::Current;
-use crate::image::store::journal::{BUDGET, Cost};
-use crate::sys::process;
+use crate::image::store::journal::{BUDGET, CPU_DELAY, Cost};
+use crate::sys::run_times::RunTimes;
+use crate::sys::{process, tracked};
 
 const MAX_PAUSE: Duration = Duration::from_secs(1);
+/// The load of a node is measured only when something was slow, and at most this often. For home, that
+/// takes a request.
+const LOAD_INTERVAL: Duration = Duration::from_secs(1);
+const LOAD_ROUND_TRIPS: u32 = 200;
 
 /// How much depends on a piece of work.
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -27,12 +33,16 @@ pub enum Priority {
 pub struct Account {
     pub budget: Budget,
     priority: Priority,
-    /// The thread's CPU time, the deputy's request count and the time when work was last charged.
+    /// The thread's CPU time, the deputy's request count and the time at [`Account::begin`], and `bytes` then.
     mark: (i64, u64, Instant),
-    uncharged_bytes: u64,
+    earlier_bytes: u64,
     /// When background work may ask a job that was short again, and the pause until then.
     ask_at: Instant,
     pause: Duration,
+    /// When the loads of this node and of home may be measured again.
+    measure_at: Instant,
+    measure_home_at: Instant,
+    home_delay: Duration,
     /// Since [`Account::begin`].
     spent: Cost,
     /// All that it has sent.
@@ -45,9 +55,12 @@ impl Account {
             budget,
             priority: Priority::default(),
             mark: (0, 0, Instant::now()),
-            uncharged_bytes: 0,
+            earlier_bytes: 0,
             ask_at: Instant::now(),
             pause: Duration::ZERO,
+            measure_at: Instant::now(),
+            measure_home_at: Instant::now(),
+            home_delay: Duration::ZERO,
             spent: Cost::ZERO,
             bytes: 0,
         }
@@ -55,7 +68,7 @@ impl Account {
 
     /// Starts a piece of work, which uses only the current thread's deputy.
     pub fn begin(&mut self, current: &mut Current, priority: Priority) {
-        self.mark = mark(current);
+        (self.mark, self.earlier_bytes) = (mark(current), self.bytes);
         (self.priority, self.spent) = (priority, Cost::ZERO);
     }
 
@@ -65,28 +78,52 @@ impl Account {
 
     /// Charges the work so far. Returns its cost since [`Account::begin`].
     pub fn settle(&mut self, current: &mut Current) -> Cost {
-        let now = mark(current);
-        let before = std::mem::replace(&mut self.mark, now);
+        // The work is rated as a whole, so that its quick steps make up for a delayed one.
+        let (before, now) = (self.mark, mark(current));
         let work = Work {
             cpu: Duration::from_nanos((now.0 - before.0) as u64),
             requests: now.1 - before.1,
             elapsed: now.2 - before.2,
-            bytes: std::mem::take(&mut self.uncharged_bytes),
+            bytes: self.bytes - self.earlier_bytes,
         };
+        if self.is_paused() && self.measure_at <= now.2 && self.budget.needs_run_times(work) {
+            let cpu_ns = tracked::cpu_ns(current.pid()).unwrap_or(0);
+            if (self.budget).on_run_times(RunTimes::of_process(current.pid().0, cpu_ns)) {
+                self.measure_at = now.2 + LOAD_INTERVAL;
+            }
+        }
         let cost = self.budget.cost_of(work, self.is_paused());
-        self.budget.charge(Instant::now(), cost);
-        self.spent = self.spent + cost;
-        self.spent
+        self.budget.charge(Instant::now(), cost - self.spent);
+        self.spent = cost;
+        cost
     }
 
     /// Times a request that sends `bytes` to the journal.
-    pub fn send<T>(&mut self, bytes: u64, request: impl FnOnce() -> T) -> T {
-        let start = Instant::now();
-        let result = request();
-        self.budget.on_request(bytes, start.elapsed());
-        self.uncharged_bytes += bytes;
+    pub fn send<T>(
+        &mut self,
+        current: &mut Current,
+        bytes: u64,
+        request: impl FnOnce(&mut Current) -> T,
+    ) -> io::Result<T> {
+        let wait_ns = || match link::shows_speed(bytes) {
+            true => RunTimes::of_thread(process::gettid()).wait_ns,
+            false => 0,
+        };
+        let (waited, start) = (wait_ns(), Instant::now());
+        let result = request(current);
+        let mut sample = Sample::new(bytes, start.elapsed());
+        sample.host_delay = Duration::from_nanos(wait_ns().saturating_sub(waited));
         self.bytes += bytes;
-        result
+        if self.measure_home_at <= start && self.budget.link().is_slow(sample) {
+            // A warden of an earlier release returns an error.
+            let micros = current.deputy().ask_warden(CPU_DELAY, 0, 0)?.max(0);
+            self.home_delay = Duration::from_micros(micros as u64);
+            let interval = LOAD_INTERVAL.max(LOAD_ROUND_TRIPS * self.budget.round_trip());
+            self.measure_home_at = Instant::now() + interval;
+        }
+        sample.home_delay = self.home_delay;
+        self.budget.on_request(sample);
+        Ok(result)
     }
 
     /// Whether the work may go on at this further cost.
@@ -117,7 +154,9 @@ impl Account {
 
     fn borrow(&mut self, current: &mut Current, loan: Cost) -> io::Result<()> {
         let mode = (self.priority == Priority::Background).into();
-        let reply = self.send(0, || current.deputy().ask_warden(BUDGET, mode, loan.pack()))?;
+        let start = Instant::now();
+        let reply = current.deputy().ask_warden(BUDGET, mode, loan.pack())?;
+        self.budget.on_request(Sample::new(0, start.elapsed()));
         // The stub keeps what it can do, even if its warden is being restarted.
         self.budget.has_job.get_or_insert(reply >= 0);
         let granted = Cost::unpack(reply.max(0) as u64);

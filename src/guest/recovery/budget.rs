@@ -2,11 +2,13 @@
 //!
 //! Under `--workers`, a process earns little by itself and borrows the rest from its job, whose
 //! warden also accounts for the link. Costs are computed from CPU time, requests and bytes, so that a
-//! busy CPU does not make points look expensive, unless it slows them down several times.
+//! busy CPU does not make points look expensive.
 
 use std::time::{Duration, Instant};
 
+use super::link::{Link, Sample};
 use crate::image::store::journal::{Cost, Mode};
+use crate::sys::run_times::RunTimes;
 
 /// Requested protection may save all memory this often in a row, however long that takes.
 const DEBT_FACTOR: f64 = 4.0;
@@ -16,6 +18,12 @@ const MIN_ADVANCE: Cost = Cost::new(0.01, 0.005);
 const TASK_CREDIT: Cost = Cost::new(20.0, 4.0);
 /// Ending or renewing the protection takes about this many requests.
 const SWITCH_REQUESTS: f64 = 12.0;
+/// Under `--workers`, a process may lose this share of its time. It earns a part of that as time passes,
+/// and the rest for its job by computing.
+const IMPLIED_SHARE: f64 = 0.1;
+const OWN_SHARE: f64 = 0.02;
+/// The share of a CPU that a process gets is measured over at least this much runnable time.
+const MIN_RUNNABLE_NS: u64 = 20_000_000;
 /// A pause counts with this part of its real length if that is more, but only up to this multiple of its
 /// computed cost: the process may have been stopped.
 const TOLERATED_DELAY: f64 = 3.0;
@@ -30,36 +38,6 @@ const RATIO: f64 = 0.3;
 const SLOW_LINK: f64 = 40e6;
 const FAST_LINK: f64 = 300e6;
 const LARGE_BYTES: u64 = 256 << 10;
-
-/// The path to home, as the fastest recent requests show it.
-#[derive(Clone, Copy, Default)]
-struct Link {
-    round_trip: Option<f64>,
-    speed: Option<f64>,
-}
-
-impl Link {
-    fn on_request(&mut self, bytes: u64, elapsed: Duration) {
-        const MIN_SAMPLE: u64 = 32 << 10;
-        let elapsed = elapsed.as_secs_f64();
-        let round_trip = self.round_trip.map_or(elapsed, |it| it.min(elapsed));
-        self.round_trip = Some(round_trip);
-        if bytes >= MIN_SAMPLE {
-            let sample = bytes as f64 / (elapsed - round_trip).max(elapsed / 8.0);
-            let decayed = self.speed.map_or(0.0, |it| 0.9 * it + 0.1 * sample);
-            self.speed = Some(sample.max(decayed));
-        }
-    }
-
-    fn round_trip(self) -> f64 {
-        self.round_trip.unwrap_or(0.0)
-    }
-
-    fn speed(self) -> f64 {
-        let is_distant = self.round_trip() > 0.005;
-        self.speed.unwrap_or(if is_distant { 5e6 } else { 100e6 })
-    }
-}
 
 /// The memory that a point has yet to examine, in bytes.
 #[derive(Clone, Copy, Default)]
@@ -89,6 +67,9 @@ pub struct Budget {
     borrowed: Cost,
     has_task_credit: bool,
     link: Link,
+    /// The part of its runnable time in which the process has run, and the counters at the end of that.
+    cpu_share: f64,
+    run_times: RunTimes,
     /// The time of the longest point, and of a usual one with little new memory.
     longest: f64,
     usual: Option<f64>,
@@ -105,6 +86,8 @@ impl Budget {
             borrowed: Cost::ZERO,
             has_task_credit: false,
             link: Link::default(),
+            cpu_share: 1.0,
+            run_times: RunTimes::default(),
             longest: 0.0,
             usual: None,
         }
@@ -115,8 +98,19 @@ impl Budget {
         Budget {
             has_job: self.has_job,
             link: self.link,
+            cpu_share: self.cpu_share,
             ..Budget::new(self.mode, now)
         }
+    }
+
+    /// Forgets all spending since `earlier`, but keeps what has been learnt about the link and the load.
+    pub fn refund(&mut self, earlier: Budget) {
+        *self = Budget {
+            link: self.link,
+            cpu_share: self.cpu_share,
+            run_times: self.run_times,
+            ..earlier
+        };
     }
 
     /// A process that has a point from its migration may spend what it would cost to give that up.
@@ -144,7 +138,7 @@ impl Budget {
     pub fn share(&self) -> f64 {
         match self.mode {
             Mode::Requested => 0.5,
-            Mode::Implied => 0.1,
+            Mode::Implied => IMPLIED_SHARE,
         }
     }
 
@@ -156,7 +150,7 @@ impl Budget {
     fn earn(&mut self, now: Instant) {
         let (rate, max) = match self.mode {
             Mode::Requested => (self.share(), 120.0),
-            Mode::Implied if self.borrows() => (0.02, 0.5),
+            Mode::Implied if self.borrows() => (OWN_SHARE, 0.5),
             Mode::Implied => (self.share(), 10.0),
         };
         let earned = self.credit.time + rate * (now - self.since).as_secs_f64();
@@ -185,8 +179,43 @@ impl Budget {
         (self.credit, self.borrowed) = (self.credit + loan, self.borrowed + loan);
     }
 
-    pub fn on_request(&mut self, bytes: u64, elapsed: Duration) {
-        self.link.on_request(bytes, elapsed);
+    pub fn on_request(&mut self, sample: Sample) {
+        self.link.on_request(sample);
+    }
+
+    pub fn link(&self) -> Link {
+        self.link
+    }
+
+    /// Returns false if the process has been runnable too briefly since the last call.
+    pub fn on_run_times(&mut self, times: RunTimes) -> bool {
+        let ran = times.cpu_ns.saturating_sub(self.run_times.cpu_ns);
+        // The waits of a thread are forgotten when it exits.
+        let runnable = ran + times.wait_ns.saturating_sub(self.run_times.wait_ns);
+        if runnable >= MIN_RUNNABLE_NS {
+            (self.cpu_share, self.run_times) = (ran as f64 / runnable as f64, times);
+        }
+        runnable >= MIN_RUNNABLE_NS
+    }
+
+    /// How fast the process earns credit, relative to one that has a CPU to itself. A pause is weighted
+    /// with this, so that pauses may take the same part of the elapsed time at any load.
+    fn earning_rate(&self) -> f64 {
+        match self.borrows() {
+            true => (OWN_SHARE + (IMPLIED_SHARE - OWN_SHARE) * self.cpu_share) / IMPLIED_SHARE,
+            false => 1.0,
+        }
+    }
+
+    /// Whether a pause for this work shows that the node may be busy, or the node was busy before.
+    pub fn needs_run_times(&self, work: Work) -> bool {
+        const BUSY: f64 = 0.9;
+        let computed = Work {
+            elapsed: Duration::ZERO,
+            ..work
+        };
+        self.cpu_share < BUSY
+            || work.elapsed.as_secs_f64() / TOLERATED_DELAY > self.cost_of(computed, true).time
     }
 
     /// A process that `is_paused` waits for the link too.
@@ -196,7 +225,7 @@ impl Budget {
             return Cost::new(work.cpu.as_secs_f64(), link);
         }
         let time = work.cpu.as_secs_f64() + link + work.requests as f64 * self.link.round_trip();
-        let delayed = work.elapsed.as_secs_f64() / TOLERATED_DELAY;
+        let delayed = self.earning_rate() * work.elapsed.as_secs_f64() / TOLERATED_DELAY;
         Cost::new(delayed.clamp(time, MAX_DELAY_FACTOR * time), link)
     }
 
@@ -220,6 +249,11 @@ impl Budget {
 
     /// Usual points fit the budget if they are this far apart.
     pub fn affordable_interval(&self) -> Duration {
+        Duration::from_secs_f64(self.usual_time() / self.share() / self.earning_rate())
+    }
+
+    /// A gap ends after a pause of this length. Load does not extend it, since a gap is unprotected.
+    pub fn gap_pause(&self) -> Duration {
         Duration::from_secs_f64(self.usual_time() / self.share())
     }
 
@@ -285,8 +319,8 @@ mod tests {
     fn laptop(mode: Mode) -> Budget {
         let mut budget = Budget::new(mode, Instant::now());
         budget.has_job = Some(true);
-        budget.on_request(0, ms(25));
-        budget.on_request(450_000, ms(100));
+        budget.on_request(Sample::new(0, ms(25)));
+        budget.on_request(Sample::new(450_000, ms(100)));
         budget
     }
 
@@ -341,9 +375,60 @@ mod tests {
                 .time
         };
         assert!((after(1500) - 0.5).abs() < 1e-9 && (after(3_600_000) - 1.55).abs() < 1e-9);
-        budget.on_request(0, ms(900));
-        budget.on_request(450_000, ms(900));
+        budget.on_request(Sample::new(0, ms(900)));
+        budget.on_request(Sample::new(450_000, ms(900)));
         assert!(budget.cost_of(work, true).time < 0.17);
+    }
+
+    /// Reports a further second in which the process was runnable.
+    fn run_for(budget: &mut Budget, cpu_ms: u64) {
+        let before = budget.run_times;
+        assert!(budget.on_run_times(RunTimes {
+            cpu_ns: before.cpu_ns + cpu_ms * 1_000_000,
+            wait_ns: before.wait_ns + (1000 - cpu_ms) * 1_000_000,
+            ..before
+        }));
+    }
+
+    #[test]
+    fn a_pause_on_a_busy_server_is_weighted_like_the_income() {
+        let mut budget = Budget::new(Mode::Implied, Instant::now());
+        let work = Work {
+            cpu: ms(2),
+            elapsed: ms(30),
+            ..Work::default()
+        };
+        assert!(budget.needs_run_times(work));
+        // With a whole CPU, the delay has another cause, such as a slow disk at home.
+        for (cpu_ms, cost) in [(1000, 0.01), (250, 0.004), (0, 0.002), (1000, 0.01)] {
+            run_for(&mut budget, cpu_ms);
+            assert!((budget.cost_of(work, true).time - cost).abs() < 1e-9);
+        }
+        assert!(!budget.on_run_times(budget.run_times));
+    }
+
+    #[test]
+    fn a_burst_is_recognized_although_load_spreads_it() {
+        let mut budget = Budget::new(Mode::Implied, Instant::now());
+        let (earlier, pause) = (budget.clone(), budget.gap_pause());
+        assert_eq!(budget.affordable_interval(), pause);
+        run_for(&mut budget, 250);
+        budget.refund(earlier);
+        assert_eq!(budget.affordable_interval(), ms(25));
+        assert_eq!(budget.gap_pause(), pause);
+    }
+
+    #[test]
+    fn a_slow_link_costs_a_busy_server_as_much_as_an_idle_one() {
+        let mut budget = laptop(Mode::Implied);
+        let work = Work {
+            cpu: ms(5),
+            requests: 2,
+            bytes: 600_000,
+            elapsed: ms(1500),
+        };
+        run_for(&mut budget, 100);
+        assert!((budget.cost_of(work, true).time - 0.155).abs() < 1e-9);
     }
 
     #[test]
@@ -351,7 +436,7 @@ mod tests {
         let [small, large] = [4096, 1 << 20].map(|new| Pending { new, changed: 0 });
         let mut budget = laptop(Mode::Implied);
         assert!(budget.should_compress(small));
-        budget.on_request(9_000_000, ms(100));
+        budget.on_request(Sample::new(9_000_000, ms(100)));
         assert!(!budget.should_compress(small) && budget.should_compress(large));
         budget.has_job = Some(false);
         assert!(!budget.should_compress(large));

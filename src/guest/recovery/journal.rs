@@ -245,9 +245,9 @@ impl Log {
         self.check_space(current)?;
         let records = Vec::from_iter(self.writer.output.drain(..len));
         current.load().count_bytes(len);
-        account.send(len as u64, || {
+        account.send(current, len as u64, |current| {
             self.append(current, Records::Sent(&records), start)
-        })
+        })?
     }
 
     fn check_space(&mut self, current: &mut Current) -> Result<(), PointError> {

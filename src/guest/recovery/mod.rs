@@ -17,6 +17,7 @@ mod forks;
 mod gap;
 mod growth;
 mod journal;
+mod link;
 mod point;
 mod schedule;
 mod start;

@@ -6,6 +6,7 @@ use std::time::Instant;
 use super::account::Priority;
 use super::budget::Budget;
 use super::journal::Log;
+use super::link::Sample;
 use super::point::{Parts, obstacle};
 use super::schedule::Schedule;
 use super::{Protection, Purpose};
@@ -47,7 +48,10 @@ impl Protection {
             return Ok(None);
         };
         let mut protection = Protection::new(Budget::new(mode, Instant::now()));
-        protection.account.budget.on_request(0, round_trip);
+        protection
+            .account
+            .budget
+            .on_request(Sample::new(0, round_trip));
         if reply & AWAITS_NEXT_TASK != 0 && mode == Mode::Implied {
             protection.account.budget.lend_for_task();
         }
@@ -99,7 +103,7 @@ impl Protection {
             self.account.budget.on_loan(ARRIVAL_CREDIT);
             let purpose = Purpose::default().with(Priority::Preferred);
             self.store(current, parts, Ok(image), purpose)?;
-            self.account.budget = budget;
+            self.account.budget.refund(budget);
             self.schedule = Schedule::new(self.mode(), Instant::now());
         }
         self.account.budget.on_arrival();

@@ -13,7 +13,7 @@ use crate::home::warden::placement::Renewal;
 use crate::home::warden::tree::Request;
 use crate::image::store::journal::{self, Cost, Usage};
 use crate::sys::ids::Pid;
-use crate::sys::{locks, procfs, tracked};
+use crate::sys::{locks, process, procfs, tracked};
 use crate::wire::control::Target;
 use crate::wire::events::{Change, Event};
 
@@ -40,6 +40,12 @@ impl Warden {
             journal::BUDGET => {
                 let (now, wanted) = (Instant::now(), Cost::unpack(value));
                 self.point_budget.lend(now, wanted, mode == 1).pack() as i64
+            }
+            journal::CPU_DELAY => {
+                let tid = process::gettid();
+                let (_, wait_ns) = procfs::schedule(tid).unwrap_or_default();
+                let timeslices = procfs::turns(tid).unwrap_or(0);
+                self.point_budget.cpu_delay(wait_ns, timeslices).as_micros() as i64
             }
             journal::USAGE => {
                 let summary = self.summary.as_mut().filter(|it| !it.is_hint());

@@ -22,6 +22,8 @@ const MAX_LINK_SHARE: f64 = 0.33;
 const MAX_CREDIT: Cost = Cost::new(30.0, 5.0);
 /// What background transfers leave for the points of protected processes.
 const RESERVE: Cost = Cost::new(0.05, 0.03);
+/// The wait for a CPU is averaged over at least this many timeslices.
+const MIN_TIMESLICES: u64 = 16;
 
 pub struct PointBudget {
     started_at: Instant,
@@ -30,6 +32,9 @@ pub struct PointBudget {
     /// Seconds of remote CPU time, and what they have added to the credit.
     cpu: f64,
     earned: f64,
+    /// The last result of [`PointBudget::cpu_delay`], and the counters from which it came.
+    delay: Duration,
+    counters: (u64, u64),
 }
 
 impl PointBudget {
@@ -40,6 +45,8 @@ impl PointBudget {
             since: now,
             cpu: 0.0,
             earned: 0.0,
+            delay: Duration::ZERO,
+            counters: (0, 0),
         }
     }
 
@@ -54,6 +61,17 @@ impl PointBudget {
         let loan = wanted.min(self.credit - reserve).max(Cost::ZERO);
         self.credit = self.credit - loan;
         loan
+    }
+
+    /// The recent wait for a CPU per timeslice, from the warden's totals. Hosts need it to tell a busy
+    /// home from a slow link.
+    pub fn cpu_delay(&mut self, wait_ns: u64, timeslices: u64) -> Duration {
+        let count = timeslices.saturating_sub(self.counters.1);
+        if count >= MIN_TIMESLICES {
+            self.delay = Duration::from_nanos(wait_ns.saturating_sub(self.counters.0) / count);
+            self.counters = (wait_ns, timeslices);
+        }
+        self.delay
     }
 
     /// From 0 for a young job to 1.
@@ -104,6 +122,14 @@ mod tests {
         assert!((32.0..35.0).contains(&few.time), "{few:?}");
         assert!((0.075..0.081).contains(&(many.time / 12_800.0)), "{many:?}");
         assert!(few.link == many.link && (30.0..33.0).contains(&many.link));
+    }
+
+    #[test]
+    fn the_cpu_delay_follows_the_recent_load() {
+        let mut budget = PointBudget::new(Instant::now());
+        let totals = [(0, 0), (300, 100), (390, 101), (400, 1100)];
+        let delays = totals.map(|(ms, count)| budget.cpu_delay(ms * 1_000_000, count).as_micros());
+        assert_eq!(delays, [0, 3000, 3000, 100]);
     }
 
     #[test]

@@ -31,6 +31,8 @@ pub(crate) const FOLLOWED: &str = "mosfollowed";
 /// Takes a packed [`Cost`] from the job's budget, and returns the part that is granted. Mode 1 leaves
 /// a reserve. A warden that answers has stubs and movers that know every record and reply.
 pub(crate) const BUDGET: &str = "mosbudget";
+/// How many microseconds a process at home has recently waited for each timeslice.
+pub(crate) const CPU_DELAY: &str = "moscpudelay";
 /// Reports a packed [`Usage`]. The result is 1 if further reports are wanted.
 pub(crate) const USAGE: &str = "mosusage";
 /// The flags with which a recovery could open the file behind an fd again, after a close.
@@ -38,13 +40,14 @@ pub(crate) const REOPENS: &str = "mosreopens";
 /// Whether the job was started in this session, and on its controlling terminal.
 pub(crate) const ON_TERMINAL: &str = "mosterminal";
 /// The requests whose reply is a number, and that may be repeated.
-pub(crate) const QUERIES: [&str; 9] = [
+pub(crate) const QUERIES: [&str; 10] = [
     RECOVER,
     MODE,
     SPACE,
     FITS,
     FORKS,
     BUDGET,
+    CPU_DELAY,
     USAGE,
     REOPENS,
     ON_TERMINAL,
