@@ -208,9 +208,13 @@ impl Guest {
 
     /// Makes the threads that wait for input repeat their syscalls, which then pass the gate.
     fn restart_waits(&mut self) -> io::Result<()> {
+        self.restart(recovery::waits_for_input)
+    }
+
+    fn restart(&mut self, is_waiting: fn(&Thread) -> bool) -> io::Result<()> {
         const POLL_INTERVAL: Duration = Duration::from_millis(100);
         let (end, control) = (Instant::now() + MAX_DELAY, self.task.shared_control());
-        while let Some(index) = self.task.find_thread(recovery::waits_for_input)
+        while let Some(index) = self.task.find_thread(is_waiting)
             && Instant::now() < end
         {
             let current = &mut self.task.current(index);
@@ -234,22 +238,26 @@ impl Guest {
             it.forwarded()
                 .is_some_and(|it| it.sent_at.elapsed() > LONG_WAIT)
         };
-        let waiting = (self.task).find_thread(|it| recovery::waits_for_input(it) && is_long(it));
-        if waiting.is_none() || self.task.idle_thread().is_some() || !self.may_advance() {
+        let waiting = (self.task).find_thread(|it| recovery::occupies_deputy(it) && is_long(it));
+        let needs_no_help = self.task.idle_thread().is_some() && !self.task.uses_home_memory();
+        if waiting.is_none() || needs_no_help || !self.may_advance() {
             return Ok(());
         }
         ignore_disconnect(self.discard_while_blocked())
     }
 
     fn discard_while_blocked(&mut self) -> io::Result<()> {
-        self.restart_waits()?;
+        let Some(kept) = self.task.home_memory_in_use() else {
+            return Ok(());
+        };
+        self.restart(recovery::occupies_deputy)?;
         if let Some(index) = self.task.idle_thread().filter(|_| self.may_advance()) {
             if self.mm.is_about_to_discard(&self.task) {
                 self.save_home_copy(index)?;
             }
             if !self.task.needs_home_copy() {
                 self.mm
-                    .discard_home_copy_now(&mut self.task.current(index))?;
+                    .discard_home_copy_except(&mut self.task.current(index), &kept)?;
             }
         }
         self.task.collect_all_signals()

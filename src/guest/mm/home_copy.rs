@@ -61,11 +61,21 @@ impl Memory {
 
     /// Discards all of it while the guest is stopped.
     pub fn discard_home_copy_now(&mut self, current: &mut Current) -> io::Result<()> {
-        if !current.uses_home_memory() {
-            self.home_copy.schedule();
-            while self.home_copy.at.is_some() {
-                self.discard_piece(current)?;
-            }
+        match current.uses_home_memory() {
+            true => Ok(()),
+            false => self.discard_home_copy_except(current, &[]),
+        }
+    }
+
+    /// The same, if deputies use only the pages in `kept`.
+    pub(crate) fn discard_home_copy_except(
+        &mut self,
+        current: &mut Current,
+        kept: &[Range],
+    ) -> io::Result<()> {
+        self.home_copy.schedule();
+        while self.home_copy.at.is_some() {
+            self.discard_piece(current, kept)?;
         }
         Ok(())
     }
@@ -76,18 +86,21 @@ impl Memory {
                 .maintenance_thread(task)
                 .filter(|_| !task.needs_home_copy())
             {
-                Some(index) => self.discard_piece(&mut task.current(index))?,
+                Some(index) => self.discard_piece(&mut task.current(index), &[])?,
                 None => self.home_copy.at = Some(Instant::now() + RETRY_INTERVAL),
             }
         }
         Ok(())
     }
 
-    fn discard_piece(&mut self, current: &mut Current) -> io::Result<()> {
+    fn discard_piece(&mut self, current: &mut Current, kept: &[Range]) -> io::Result<()> {
         self.unstash(current)?;
         if self.home_copy.rest.is_none() {
             self.on_home_copy_lost(current)?;
-            self.home_copy.rest = Some(discardable(current.program()));
+            self.home_copy.rest = Some(minus(
+                &discardable(current.program()),
+                &sorted(kept.to_vec()),
+            ));
         }
         if let Some((start, end)) = self.home_copy.next() {
             let mut advise =

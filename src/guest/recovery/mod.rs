@@ -40,6 +40,7 @@ use self::growth::Growth;
 use self::journal::Log;
 pub use self::point::{Parts, Purpose};
 use self::schedule::Schedule;
+pub(crate) use self::start::occupies_deputy;
 pub use self::start::{is_renewable, waits_for_input};
 use self::tasks::Tasks;
 use self::transfer::Transfer;

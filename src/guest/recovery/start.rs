@@ -209,6 +209,16 @@ fn has_no_effect_in_flight(thread: &Thread) -> bool {
     }
 }
 
+/// Like [`waits_for_input`], but also true of waits that a point need not interrupt, such as poll(2),
+/// and of those that began at home.
+pub(crate) fn occupies_deputy(thread: &Thread) -> bool {
+    thread.forwarded().is_some_and(|sent| {
+        sent.forward.request.nr == abi::SYS_RESTART_SYSCALL
+            || has_no_effect_in_flight(thread)
+            || waits_for_input(thread)
+    })
+}
+
 /// Whether a thread is in a syscall that may block for long, and that can be interrupted and repeated
 /// until it has its effect.
 pub fn waits_for_input(thread: &Thread) -> bool {

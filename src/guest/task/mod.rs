@@ -413,6 +413,32 @@ impl Task {
         self.threads.len() as u64 > BIG_AREAS || self.threads.iter().any(started_at_home)
     }
 
+    /// The pages for which [`Task::uses_home_memory`] is true, if they are known.
+    pub(crate) fn home_memory_in_use(&self) -> Option<Vec<(u64, u64)>> {
+        let mut ranges = Vec::new();
+        for thread in &self.threads {
+            match thread.forwarded() {
+                Some(sent) if sent.forward.request.nr == abi::SYS_RESTART_SYSCALL => {
+                    let [address, count, ..] = sent.call.args;
+                    let end = match sent.call.nr {
+                        abi::SYS_POLL => address.checked_add(u64::from(count as u32) * 8)?,
+                        abi::SYS_FUTEX => address.checked_add(4)?,
+                        // A sleep only writes its remaining time.
+                        _ => continue,
+                    };
+                    ranges.push((
+                        address / abi::PAGE * abi::PAGE,
+                        end.checked_next_multiple_of(abi::PAGE)?,
+                    ));
+                }
+                None if matches!(thread.resume, Resume::RestartBlock { .. }) => return None,
+                _ => {}
+            }
+        }
+        ranges.retain(|(start, end)| start < end);
+        (self.threads.len() as u64 <= BIG_AREAS).then_some(ranges)
+    }
+
     /// Whether a file is mapped anywhere in a range.
     pub fn maps_file(&self, start: u64, len: u64) -> io::Result<bool> {
         let end = start.saturating_add(len);
