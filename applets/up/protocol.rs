@@ -15,6 +15,9 @@ pub const LIMIT: usize = 1 << 20;
 /// Configuration files: names and contents.
 pub type Files = Vec<(String, String)>;
 
+/// The pids of guests on their home nodes, and their peak sizes in bytes.
+pub type Peaks = Vec<(i32, u64)>;
+
 /// The agent's first message, inside a `Result` like every [`Reply`].
 #[derive(Default, Serialize, Deserialize)]
 pub struct Facts {
@@ -109,6 +112,11 @@ pub enum Request {
     Reach(Ipv4Addr),
     /// Lists the processes with unencrypted connections, given the nodes that lack kernel TLS.
     Unencrypted(Vec<Ipv4Addr>),
+    /// The note is the [`Peaks`] of the node's guests in JSON.
+    Peaks,
+    /// The note describes the shortage, if these processes fit neither at home nor on the given nodes.
+    /// After `Force`, they are then ordered home.
+    CheckMemory(Peaks, Vec<Ipv4Addr>),
     /// Brings the node's processes home. Fails if any of them cannot run without mosd.
     Recall,
     /// Expels guests, stops mosd and removes the node.

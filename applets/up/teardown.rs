@@ -3,7 +3,7 @@
 use std::io;
 
 use super::link::{Link, parallel};
-use super::protocol::Request;
+use super::protocol::{Peaks, Request};
 use super::roster::{FIRST, Member, Roster};
 use super::{Scope, login};
 
@@ -37,6 +37,18 @@ pub fn run(scope: Scope, hosts: &[String], force: bool) -> io::Result<bool> {
     let leaves = |member: &Member| hosts.is_empty() || numbers.contains(&member.number);
     let (nodes, mut complete) = connect(scope, &mut roster, &leaves, force);
     let leaving = nodes.iter().filter(|(member, _)| leaves(member)).collect();
+    if force {
+        local.ask(&Request::Force)?;
+    }
+    match memory_shortage(&local, &nodes, &leaves) {
+        Some(why) if force => warn(&local.facts.hostname, &format!("{why}; they may be killed")),
+        Some(why) => {
+            return Err(io::Error::other(format!(
+                "{why}; wait for them or kill them first, or repeat this command with --force"
+            )));
+        }
+        None => {}
+    }
     let recalled = recall(hosts.is_empty().then_some(&local), leaving, force)?;
     for (member, _) in step("stopping mosd", recalled, &|(_, link)| {
         link.ask(&Request::Remove)
@@ -54,6 +66,25 @@ pub fn run(scope: Scope, hosts: &[String], force: bool) -> io::Result<bool> {
         return Ok(true);
     }
     Ok(distribute(&roster, &local, &nodes)? && complete)
+}
+
+/// Why this node's processes cannot leave the hosts. A node that cannot tell is left to the later
+/// steps, which restart its mosd.
+fn memory_shortage(
+    local: &Link,
+    nodes: &[Node],
+    leaves: &dyn Fn(&Member) -> bool,
+) -> Option<String> {
+    let (leaving, remaining): (Vec<&Node>, Vec<&Node>) = nodes.iter().partition(|it| leaves(&it.0));
+    let ask = |at: usize| serde_json::from_str(&leaving[at].1.ask(&Request::Peaks).ok()?).ok();
+    let replies: Vec<Option<Peaks>> = parallel("measuring processes", leaving.len(), &ask);
+    let peaks = Vec::from_iter(replies.into_iter().flatten().flatten());
+    if peaks.is_empty() {
+        return None;
+    }
+    let remaining = remaining.iter().map(|it| it.0.address).collect();
+    let note = local.ask(&Request::CheckMemory(peaks, remaining));
+    note.ok().filter(|it| !it.is_empty())
 }
 
 /// Brings processes home, and returns the hosts on which that succeeded. All nodes work at once,

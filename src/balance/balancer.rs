@@ -156,6 +156,11 @@ impl Balancer {
         !self.unaware
     }
 
+    /// The bandwidth at which a process can expect to leave this node.
+    pub(crate) fn typical_mb_per_s(&self) -> f64 {
+        self.links.mean_mb_per_s(self.costs)
+    }
+
     /// This node as it will be when all who are to come have come, and those have gone who are to go.
     pub fn expected(&self, here: &Site) -> Site {
         let mut place = self.promises.upon(here);

@@ -77,6 +77,14 @@ impl Links {
         self.best_mb_per_s.max(fixed.move_mb_per_s)
     }
 
+    /// The mean bandwidth of the links, or the fixed one if there are none.
+    pub(super) fn mean_mb_per_s(&self, fixed: Costs) -> f64 {
+        match self.measured.len() {
+            0 => fixed.move_mb_per_s,
+            count => self.measured.values().map(|it| it.mb_per_s).sum::<f64>() / count as f64,
+        }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.measured.is_empty()
     }

@@ -6,6 +6,7 @@ use std::io;
 
 use super::cgroup::Cgroups;
 use super::load::{self, available_memory, free_swap};
+use super::procfs;
 
 /// Bytes that `pid` can allocate, including swap space.
 pub fn left(pid: i32) -> io::Result<u64> {
@@ -34,7 +35,30 @@ pub(crate) fn reserve_for(bytes: u64) -> u64 {
     (bytes / 4).min(64 << 20)
 }
 
+/// How many bytes a process is below its peak size.
+pub(crate) fn below_peak(pid: i32) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let [peak, present] = ["VmHWM:", "VmRSS:"].map(|key| {
+        let value = status
+            .lines()
+            .find_map(|it| it.strip_prefix(key)?.strip_suffix("kB"));
+        value
+            .and_then(|it| it.trim().parse::<u64>().ok())
+            .unwrap_or(0)
+    });
+    peak.saturating_sub(present) << 10
+}
+
+/// The most anonymous memory that a process has had on this machine, in bytes.
+pub(crate) fn peak(pid: i32) -> u64 {
+    // It may allocate or free between two reads, but rarely does so twice.
+    let read = || procfs::own_bytes(pid).unwrap_or(0) + below_peak(procfs::living(pid));
+    let mut values = [read(), read(), read()];
+    values.sort_unstable();
+    values[1]
+}
+
 fn left_with(cgroups: &Cgroups, swap: u64) -> io::Result<u64> {
     let machine = available_memory()?.saturating_add(swap);
-    Ok(machine.min(cgroups.memory().with_swap(swap)))
+    Ok(machine.min(cgroups.unthrottled_memory().with_swap(swap)))
 }

@@ -1,6 +1,6 @@
-//! Hints between mosd and wardens that avoid queries to all processes.
+//! Hints between mosd and wardens, most of which avoid queries to all processes.
 //!
-//! They are encoded in request IDs. A peer that does not know them ignores them, and is only slower.
+//! They are encoded in request IDs. A peer that does not know them ignores them.
 
 use super::control::{Outcome, ToMosd};
 use crate::sys::ids::Pid;
@@ -25,6 +25,19 @@ pub(crate) fn split(id: u64) -> (u64, Option<Pid>) {
         ),
     }
 }
+
+/// Adds to the ID of a `Weigh` query that the node's processes may leave automatically, over a link
+/// of `mb_per_s`. [`split`] removes it.
+pub(crate) fn with_bandwidth(id: u64, mb_per_s: u16) -> u64 {
+    HINT | u64::from(mb_per_s) << PID_SHIFT | id
+}
+
+pub(crate) fn bandwidth(id: u64) -> Option<u16> {
+    (id & HINT != 0).then_some((id >> PID_SHIFT) as u16)
+}
+
+/// Set in the ID of a `Move` that recalls all processes, as opposed to one that a user has named.
+pub(crate) const RECALL: u64 = 1 << 62;
 
 /// Says that a `Starts` query is about a worker of a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -44,6 +44,22 @@ fn a_node_advertises_what_its_cgroup_allows() {
 }
 
 #[test]
+fn a_process_does_not_return_to_be_throttled() {
+    in_mock_cgroup(
+        r#"
+        mosrun -L -2 "$hold" 16 >ready &
+        until_ok test -s ready
+        echo $((8 << 20)) >memory.high
+        echo 0 >memory.swap.max
+        mosmigrate --wait $! home 2>&1 | grep -q 'not enough memory' || fail "the limit is ignored"
+        echo max >memory.high
+        move $! home
+        kill $!
+        "#,
+    );
+}
+
+#[test]
 fn active_page_cache_does_not_prevent_a_return() {
     in_mock_cgroup(
         r#"

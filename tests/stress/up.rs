@@ -75,6 +75,14 @@ fn a_busy_or_broken_cluster_is_removed() {
 }
 
 #[test]
+fn a_removal_spares_a_job_that_is_too_large_for_home_and_leaves_no_binary() {
+    let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap();
+    if require::that(cgroups.contains("0::"), "cgroup v2") {
+        expect("memory", &["refused", "forced", "no binary remains"]);
+    }
+}
+
+#[test]
 fn a_laptop_changes_networks_sleeps_and_logs_in_with_a_password() {
     if require::root() && require::tools(&["nft"]) {
         let lines = [

@@ -2,13 +2,14 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::config::Paths;
 use crate::ssh::{build_id, build_id_of};
+use crate::sys::unix;
 
 use super::daemon::run;
 use super::manifest::{self, Manifest};
@@ -147,6 +148,30 @@ pub fn unlink_from_path(paths: &Paths) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// The binaries that [`crate::ssh`] has stored outside the home directory, each directory after its
+/// files. A temporary cluster leaves them for the next one, so they need not be in the manifest.
+pub fn stray_binaries() -> Vec<PathBuf> {
+    let user = std::env::var("LOGNAME").unwrap_or_default();
+    let shared = ["/var/tmp", "/tmp", "/dev/shm"].map(|it| format!("{it}/mos-bin-{user}").into());
+    let private = std::env::var_os("XDG_RUNTIME_DIR").map(|it| Path::new(&it).join("mos-bin"));
+    let is_own = |dir: &PathBuf| {
+        (dir.symlink_metadata()).is_ok_and(|it| it.is_dir() && it.uid() == unix::euid())
+    };
+    let is_binary = |file: &PathBuf| {
+        let build = file
+            .file_name()
+            .and_then(|it| it.to_str()?.strip_prefix("mos-"));
+        build.is_some_and(|it| it.bytes().all(|it| it.is_ascii_hexdigit()))
+    };
+    let mut found = Vec::new();
+    for dir in shared.into_iter().chain(private).filter(is_own) {
+        let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
+        found.extend(entries.map(|it| it.path()).filter(is_binary));
+        found.push(dir);
+    }
+    found
 }
 
 fn user_dirs() -> [PathBuf; 3] {

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use crate::config::Paths;
 use crate::guest::STOPPED;
 use crate::sys::{procfs, socket, timeout, unix};
-use crate::wire::control::{Admin, Place, ProcInfo, ToMosd};
+use crate::wire::control::{Admin, Place, ProcInfo, Target, ToMosd};
+use crate::wire::offer::WAITS_FOR_MEMORY;
 use crate::wire::queue::{State, client::local_jobs};
 
 use super::daemon::{Daemon, has_open, outcome};
@@ -121,6 +122,7 @@ impl<'a> Drain<'a> {
             let nodes = cluster::status(&mut client(self.paths)?)?.nodes;
             let is_up = |node| nodes.iter().any(|it| it.alive && it.address == node);
             let what = describe(&pending);
+            let cause = self.check_memory(&pending)?;
             if pending.is_empty() || pending.iter().any(|it| peer(it).is_none_or(is_up)) {
                 last_reachable = Instant::now();
             } else if last_reachable.elapsed() > timeout::scaled(GRACE) {
@@ -133,14 +135,32 @@ impl<'a> Drain<'a> {
             } else if last_progress.elapsed() > timeout::scaled(STALL_TIMEOUT) {
                 // Even --force must not end a large process that is still migrating.
                 return Err(io::Error::other(format!(
-                    "{what} did not return home within {} s; see mosps, \
+                    "after {} s, {what} did not return home{cause}; see mosps -w there, \
                      and repeat this command to wait longer",
                     last_progress.elapsed().as_secs()
                 )));
             }
-            waiting_for(&format!("{what} to return home"))?;
+            waiting_for(&format!("{what} to return home{cause}"))?;
         }
         outcome(mosd.answer()?).map(|()| String::new())
+    }
+
+    /// Returns a clause for messages if home refuses any of `pending` for lack of memory.
+    fn check_memory(&self, pending: &[ProcInfo]) -> io::Result<&'static str> {
+        let waits = |it: &&ProcInfo| {
+            it.stays
+                .as_ref()
+                .is_some_and(|it| it.starts_with(WAITS_FOR_MEMORY))
+        };
+        let mut cause = "";
+        for process in pending.iter().filter(waits) {
+            cause = ", where memory is short";
+            if self.force {
+                // An order for one process disregards its peak size. A refused one is repeated.
+                cluster::order_move(&mut client(self.paths)?, process.pid, Target::Home, false)?;
+            }
+        }
+        Ok(cause)
     }
 
     fn abandon(&self, problem: String) -> io::Result<String> {

@@ -6,6 +6,7 @@ mod drain;
 mod in_use;
 mod logind;
 mod manifest;
+mod memory;
 mod network;
 mod settings;
 mod temporary;
@@ -165,6 +166,14 @@ impl Agent {
                 self.first = Some(node);
             }
             Request::Unencrypted(nodes) => return unencrypted::processes(paths, &nodes),
+            Request::Peaks => return memory::guest_peaks(paths),
+            Request::CheckMemory(peaks, nodes) => {
+                let note = memory::shortage(paths, &peaks, &nodes)?;
+                if self.force && !note.is_empty() {
+                    memory::order_home(paths, &peaks)?;
+                }
+                return Ok(note);
+            }
             Request::Recall => {
                 // Processes outlive mosd, and only a new one can bring them home.
                 if daemon.has_run() && !daemon.responds()? {
@@ -255,6 +264,7 @@ impl Agent {
         }
         if self.scope == Scope::Personal {
             commands::unlink_from_path(&self.paths)?;
+            self.garbage.extend(commands::stray_binaries());
             // With a shared home, the agent that created the parent may not be the last to exit.
             self.garbage
                 .extend(self.paths.root().ancestors().take(2).map(PathBuf::from));

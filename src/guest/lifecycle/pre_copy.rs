@@ -21,8 +21,8 @@ use crate::migrate::rounds::PATIENCE_AWAY;
 use crate::migrate::route::Route;
 use crate::sys::ids::Pid;
 use crate::sys::poll::Source;
-use crate::sys::procfs;
 use crate::sys::writes::WriteWatch;
+use crate::sys::{procfs, room};
 use crate::wire::control::{Outcome, Target};
 use crate::wire::node::{Offer, Opening};
 use crate::wire::offer::{ReturnTerms, Terms};
@@ -124,12 +124,18 @@ fn opening(task: &Task, request: &MigrationRequest) -> io::Result<Opening> {
         nmigs: task.image().journey.nmigs,
     };
     if to_home {
-        let bytes = match request.needs_attempt {
-            true => 0,
-            false => procfs::own_bytes(task.live_tid().0)?,
+        let tid = task.live_tid().0;
+        let (bytes, peak) = match request.needs_attempt {
+            true => (0, 0),
+            false => (procfs::own_bytes(tid)?, room::peak(tid)),
         };
         let is_forced = request.is_forced;
-        ReturnTerms { bytes, is_forced }.store(&mut offer);
+        ReturnTerms {
+            bytes,
+            peak,
+            is_forced,
+        }
+        .store(&mut offer);
     } else {
         Terms::update(&mut offer, |it| {
             it.wants_points = task.host().takes_points()

@@ -137,8 +137,11 @@ impl SharedMemory {
                 current.load().count_syscalls(1);
                 current.load().count_bytes(bytes as usize);
                 match limit.record((start, Instant::now()), bytes, cpu_time) {
+                    // A return would abort a migration in progress, and leave its request unanswered.
                     Some(rate)
-                        if Feature::ShmRateLimit.is_enabled() && self.next_return < Some(start) =>
+                        if Feature::ShmRateLimit.is_enabled()
+                            && self.next_return < Some(start)
+                            && current.migration().is_idle() =>
                     {
                         self.next_return = Some(start + RETURN_INTERVAL);
                         format!("makes {rate} accesses/s to")

@@ -51,6 +51,7 @@ pub struct Warden {
     memory: memory::Account,
     journals: memory::Journals,
     returns: memory::Returns,
+    pressure: memory::Pressure,
     tree: tree::Tree,
     movers: migration::Movers,
     cpu_times: cputime::CpuTimes,

@@ -21,6 +21,7 @@ use crate::node::requests::Listing;
 use crate::sys::ids::Pid;
 use crate::sys::{limits, probe};
 use crate::wire::control::{FromMosd, Place, Target};
+use crate::wire::hints;
 use crate::wire::node::{Offer, VERSION};
 use crate::wire::release::Release;
 use activity::Activity;
@@ -333,7 +334,7 @@ impl Policy {
                     let misplaced = cx.cluster.forbidden(node).is_some();
                     scan.any_misplaced |= misplaced;
                     if misplaced || self.has_goal(Goal::AllHome) {
-                        let id = cx.clients.new_request_id();
+                        let id = cx.clients.new_request_id() | hints::RECALL;
                         messages.push(Message::migrate(owner, id, pid, Target::Home, IfBusy::Wait));
                     }
                 }

@@ -214,7 +214,9 @@ impl Scheduler {
     fn begin_round(&mut self, cx: Context, now: Instant) {
         let needed = self.auto_migrate || self.meter.managed_only() || self.freezing.is_active(cx);
         if needed && self.workload.round_deadline().is_none() {
-            let queries = self.workload.begin_round(cx.clients, now);
+            let may_leave = self.auto_migrate && cx.cluster.modes().may_migrate().0;
+            let bandwidth = may_leave.then(|| self.balancer.typical_mb_per_s() as u16);
+            let queries = self.workload.begin_round(cx.clients, bandwidth, now);
             if queries.is_empty() {
                 self.end_round(cx, now);
             }

@@ -11,6 +11,7 @@ use crate::sys::ids::Pid;
 use crate::sys::poll::Exits;
 use crate::sys::{ancestry, process};
 use crate::wire::control::{FromMosd, Weighed};
+use crate::wire::hints;
 
 /// How long wardens and hosts may take to reply.
 const ROUND_TIMEOUT: Duration = Duration::from_millis(500);
@@ -28,6 +29,8 @@ struct Round {
 pub struct Workload {
     profiles: Profiles,
     round_id: u64,
+    /// What the wardens were last told about automatic migration.
+    may_leave: bool,
     round: Option<Round>,
     /// The result of the last round.
     samples: Vec<Sample>,
@@ -134,12 +137,21 @@ impl Workload {
         Some(self.round.as_ref()?.started + ROUND_TIMEOUT)
     }
 
-    /// Queries the owners, except for those whose previous samples are still valid.
-    pub fn begin_round(&mut self, clients: &Clients, now: Instant) -> Vec<Message> {
+    /// Queries the owners, except for those whose previous samples are still valid. `bandwidth` is
+    /// set if local processes may leave automatically.
+    pub fn begin_round(
+        &mut self,
+        clients: &Clients,
+        bandwidth: Option<u16>,
+        now: Instant,
+    ) -> Vec<Message> {
+        let has_changed =
+            std::mem::replace(&mut self.may_leave, bandwidth.is_some()) != self.may_leave;
         self.round_id += 1;
         self.profiles.check_idle(now);
-        let mut missing: HashSet<_> =
-            HashSet::from_iter(clients.select(|it| it.is_warden() && !it.is_idle()));
+        let mut missing: HashSet<_> = HashSet::from_iter(
+            clients.select(|it| it.is_warden() && (has_changed || !it.is_idle())),
+        );
         let mut unsampled: HashSet<_> = clients.select(|it| it.is_host()).collect();
         let mut samples = self.samples.clone();
         samples.retain(|(owner, _)| clients.get(*owner).is_some());
@@ -151,7 +163,8 @@ impl Workload {
         }
         missing.extend(unsampled);
         samples.retain(|(owner, _)| !missing.contains(owner));
-        let query = |owner: &ClientId| Message::new(*owner, FromMosd::Weigh { id: self.round_id });
+        let id = bandwidth.map_or(self.round_id, |it| hints::with_bandwidth(self.round_id, it));
+        let query = |owner: &ClientId| Message::new(*owner, FromMosd::Weigh { id });
         let queries = missing.iter().map(query).collect();
         self.round = Some(Round {
             started: now,
@@ -163,7 +176,11 @@ impl Workload {
 
     /// Records a reply, and returns whether the round is complete.
     pub fn record(&mut self, owner: ClientId, id: u64, procs: Vec<Weighed>) -> bool {
-        let Some(round) = self.round.as_mut().filter(|_| id == self.round_id) else {
+        let Some(round) = self
+            .round
+            .as_mut()
+            .filter(|_| hints::split(id).0 == self.round_id)
+        else {
             return false;
         };
         if round.missing.remove(&owner) {

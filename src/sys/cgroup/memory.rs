@@ -4,6 +4,7 @@ use super::{Cgroup, Cgroups, Version, field};
 
 /// cgroup v1 shows the absence of a limit as a number near `i64::MAX`.
 const UNLIMITED: u64 = 1 << 62;
+const LIMITS: &[&str] = &["memory.max", "memory.high"];
 
 /// What a process's cgroups allow, in bytes. `u64::MAX` means unlimited.
 #[derive(Clone, Copy, Debug)]
@@ -18,16 +19,29 @@ pub struct MemoryBudget {
 impl Cgroups {
     /// The limits beyond which the OOM killer is invoked.
     pub fn memory(&self) -> MemoryBudget {
-        budget(&self.ancestors("memory"), &["memory.max"])
+        budget(&self.ancestors("memory"), &["memory.max"], Dirty::Used)
     }
 
     /// Also respects `memory.high`, beyond which processes are throttled.
     pub fn unthrottled_memory(&self) -> MemoryBudget {
-        budget(&self.ancestors("memory"), &["memory.max", "memory.high"])
+        budget(&self.ancestors("memory"), LIMITS, Dirty::Used)
+    }
+
+    /// Like [`Cgroups::unthrottled_memory`], once the dirty page cache has been written.
+    pub(crate) fn memory_after_writeback(&self) -> MemoryBudget {
+        budget(&self.ancestors("memory"), LIMITS, Dirty::Free)
     }
 }
 
-fn budget(cgroups: &[Cgroup], v2_limits: &[&str]) -> MemoryBudget {
+/// What the dirty page cache counts as.
+#[derive(Clone, Copy)]
+enum Dirty {
+    Used,
+    Free,
+}
+
+fn budget(cgroups: &[Cgroup], v2_limits: &[&str], dirty: Dirty) -> MemoryBudget {
+    let reclaimable = |cgroup: &Cgroup| reclaimable(cgroup, dirty);
     let [mut memory, mut swap, mut both] = [Allowance::UNLIMITED; 3];
     for cgroup in cgroups {
         match cgroup.version {
@@ -74,7 +88,7 @@ impl Allowance {
         cgroup: &Cgroup,
         limits: &[&str],
         usage: &str,
-        reclaimable: fn(&Cgroup) -> u64,
+        reclaimable: impl Fn(&Cgroup) -> u64,
     ) {
         let limit = limits.iter().filter_map(|file| cgroup.number(file)).min();
         if let Some(limit) = limit.filter(|limit| *limit < UNLIMITED) {
@@ -90,7 +104,7 @@ impl Allowance {
 
 /// Clean page cache, and cached dentries and inodes, which only version 2 reports.
 /// The file LRU lists exclude tmpfs and locked pages.
-fn reclaimable(cgroup: &Cgroup) -> u64 {
+fn reclaimable(cgroup: &Cgroup, counted: Dirty) -> u64 {
     let keys = match cgroup.version {
         Version::V1 => [
             "total_active_file",
@@ -107,8 +121,11 @@ fn reclaimable(cgroup: &Cgroup) -> u64 {
     };
     let stat = cgroup.text("memory.stat");
     let [active, inactive, dirty, writeback] = keys.map(|key| field(&stat, key).unwrap_or(0));
-    (active + inactive).saturating_sub(dirty + writeback)
-        + field(&stat, "slab_reclaimable").unwrap_or(0)
+    let unwritten = match counted {
+        Dirty::Used => dirty + writeback,
+        Dirty::Free => 0,
+    };
+    (active + inactive).saturating_sub(unwritten) + field(&stat, "slab_reclaimable").unwrap_or(0)
 }
 
 impl MemoryBudget {
@@ -124,7 +141,26 @@ mod tests {
     use crate::sys::cgroup::Mock;
 
     fn left(cgroup: &Mock, swap: u64) -> u64 {
-        budget(std::slice::from_ref(&cgroup.0), &["memory.max"]).with_swap(swap)
+        budget(std::slice::from_ref(&cgroup.0), LIMITS, Dirty::Used).with_swap(swap)
+    }
+
+    #[test]
+    fn the_high_limit_of_an_ancestor_applies() {
+        let [inner, outer] = [(); 2].map(|()| Mock::new(Version::V2));
+        inner.set("memory.max", "100");
+        outer.set("memory.high", "80");
+        outer.set("memory.current", "70");
+        outer.set("memory.stat", "inactive_file 20\nfile_dirty 15");
+        let both = [&inner, &outer].map(|Mock(it)| Cgroup {
+            version: it.version,
+            name: it.name.clone(),
+            dir: it.dir.clone(),
+        });
+        let left = [Dirty::Used, Dirty::Free].map(|dirty| budget(&both, LIMITS, dirty));
+        assert_eq!(
+            left.map(|it| (it.limit, it.available)),
+            [(80, 15), (80, 30)]
+        );
     }
 
     #[test]

@@ -81,6 +81,21 @@ def use_shared_memory():
     print(ask("whereami"))
 
 
+def take_turn():
+    while ask("whereami"):
+        for _ in range(1000):
+            shared[0] = 1
+    print(ask("whereami"), flush=True)
+    os.mkdir(f"turns/{os.getpid()}")
+    while len(os.listdir("turns")) < 2:
+        time.sleep(0.2)
+
+
+def shrink():
+    data.clear()
+    idle()
+
+
 def idle():
     open("ready", "w").close()
     wait_for("stop")
@@ -99,18 +114,24 @@ pairs = {
     "turns": (first, second),
     "regrow": (first, second),
     "fds": (spin_after_freeing, use_all_fds),
+    "sharers": (take_turn, take_turn),
 }
+if case in ("shared", "sharers"):
+    with open("shared", "w+b") as file:
+        file.truncate(4096)
+        shared = mmap.mmap(file.fileno(), 0)
 if case in pairs:
     reader, writer = os.pipe()
     children = [os.fork() or run(step) for step in pairs[case]]
     sys.exit(any([os.waitpid(child, 0)[1] for child in children]))  # noqa: C419
-if case == "shared":
-    with open("shared", "w+b") as file:
-        file.truncate(4096)
-        shared = mmap.mmap(file.fileno(), 0)
 if case == "mapped":
     table = mmap.mmap(
         os.open("table", os.O_RDONLY), 0, mmap.MAP_PRIVATE, mmap.PROT_READ
     )
-steps = {"syscall": require_home, "shared": use_shared_memory, "limit": end_protection}
+steps = {
+    "syscall": require_home,
+    "shared": use_shared_memory,
+    "limit": end_protection,
+    "shrunk": shrink,
+}
 run(steps.get(case, idle))

@@ -77,6 +77,41 @@ fn a_process_that_would_only_be_faster_at_home_stays() {
 }
 
 #[test]
+fn processes_that_need_home_for_shared_memory_say_so_and_take_turns() {
+    run(r#"
+        limit_home 160; mkdir turns
+        small mosrun $python $data/returns.py sharers 80 >out 2>errors &
+        ends $! && [ "$(xargs <out)" = '0 0' ] || fail "$(cat out errors)"
+        grep -q 'runs slowly.*shared memory.*needs [0-9]* MB of memory at home' errors || fail "$(cat errors)"
+    "#);
+}
+
+#[test]
+fn sleeping_workers_leave_when_their_parent_grows() {
+    let script = r#"
+        limit_home 320
+        small mosrun $python $data/growth.py $group/memory.stat 320 >out 2>errors &
+        ends $! && [ $(grep -c '^[23]$' out) = 4 ] || fail "$(cat out errors)"
+    "#;
+    scripts::placing(&["-n", "3"], &format!("{PRELUDE}{script}"));
+}
+
+#[test]
+fn only_an_order_brings_a_process_to_a_home_that_is_smaller_than_its_peak() {
+    run(r#"
+        limit_home 64
+        small mosrun $python $data/returns.py shrunk 80 >out & job=$!
+        until_ok test -e ready
+        mos at 2 mosctl expel; at_node $job 3 || fail "$(mosps -w)"
+        mosctl bring & bring=$!
+        waits() { mosps -w | grep 'waits to return home: it needs [0-9]* MB'; }
+        until_ok waits
+        mosmigrate --wait $job home; ends $bring || fail bring
+        touch stop; ends $job && grep -qx 0 out || fail "$(cat out)"
+    "#);
+}
+
+#[test]
 fn a_recall_for_a_writer_is_not_optional() {
     run(r#"
         limit_home 64; echo old >table

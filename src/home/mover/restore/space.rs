@@ -71,7 +71,8 @@ impl Space {
         if self.spend(bytes) {
             return Ok(());
         }
-        let others = room::reserve_for(self.taken);
+        // The warden has admitted it with the whole reserve, a part of which this mover now uses.
+        let others = room::reserve_for(self.taken) / 2;
         let wanted = bytes.saturating_add(others);
         loop {
             // Where the kernel does not tell, it is as before.

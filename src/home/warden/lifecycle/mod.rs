@@ -9,6 +9,7 @@ mod checkpoint;
 mod checks;
 mod location;
 mod loss;
+mod memory;
 mod monitor;
 mod movers;
 mod pool;

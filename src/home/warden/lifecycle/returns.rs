@@ -1,42 +1,40 @@
 //! Admits returning processes as far as home has the memory, and makes room for those that wait.
 
-use std::cmp::Reverse;
-use std::net::{Ipv4Addr, TcpStream};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use crate::balance::{Site, typical_s};
+use super::memory::{Displace, server_for};
 use crate::config;
 use crate::home::warden::Warden;
 use crate::home::warden::link::nodes;
 use crate::home::warden::memory::{
-    Decision, Demand, Offer, Regrowth, Room, Shortage, Urgency, below_peak, private_bytes,
+    Decision, Demand, Offer, Regrowth, Room, Shortage, Urgency, private_bytes,
 };
-use crate::home::warden::migration::admission;
 use crate::home::warden::outage::tell_user;
 use crate::home::warden::summary;
 use crate::home::warden::tree::{Process, Request, children_of, lineage};
 use crate::image::format::error::ImageError;
 use crate::sys::ids::Pid;
-use crate::sys::{abi, procfs, unix};
+use crate::sys::{abi, procfs, room, unix};
 use crate::wire::control::{Frozen, Outcome, Target};
 use crate::wire::events::{Change, Event};
 use crate::wire::frame::write_frame;
-use crate::wire::load::Load;
+use crate::wire::hints;
 use crate::wire::node::Verdict;
 use crate::wire::offer::ReturnTerms;
 
 /// Less memory is worth neither a measurement nor a migration. The mover checks in any case.
-const SMALL: u64 = 8 << 20;
+pub(super) const SMALL: u64 = 8 << 20;
 /// The cause of the loss of a process that cannot return.
 pub(super) const NO_ROOM: &str = "it had to return home, which lacks the memory";
 /// The start of that cause if its return keeps failing.
 pub(super) const RETURN_FAILS: &str = "it had to return home, which keeps failing";
 
-fn resident(pid: Pid) -> u64 {
+pub(super) fn resident(pid: Pid) -> u64 {
     procfs::own_bytes(pid.0).unwrap_or(0)
 }
 
-fn is_running(pid: Pid) -> bool {
+pub(super) fn is_running(pid: Pid) -> bool {
     procfs::stat(pid.0).is_ok_and(|it| matches!(it.state, b'R' | b'D'))
 }
 
@@ -58,14 +56,8 @@ impl Warden {
         is_evicted: bool,
         connection: TcpStream,
     ) {
-        let is_forced = terms.map_or(self.returns.has_failed(pid), |it| it.is_forced);
-        let urgency = match is_forced || self.leases.has_writer(pid) {
-            _ if is_evicted => Urgency::Evicted,
-            true => Urgency::Required,
-            false => Urgency::Optional,
-        };
-        let (size, received_at) = (terms.map_or(0, |it| it.bytes), Instant::now());
-        let demand = Demand { size, urgency };
+        let received_at = Instant::now();
+        let demand = self.demand(pid, terms, is_evicted, received_at);
         self.answer_offer(
             Offer {
                 pid,
@@ -94,9 +86,64 @@ impl Warden {
         }
     }
 
+    fn demand(
+        &mut self,
+        pid: Pid,
+        terms: Option<ReturnTerms>,
+        is_evicted: bool,
+        now: Instant,
+    ) -> Demand {
+        let is_forced = terms.map_or(self.returns.has_failed(pid), |it| it.is_forced);
+        let request = self.tree.get(pid).and_then(Process::request);
+        let is_ordered = self.returns.is_ordered(pid, now);
+        let is_recall = |it: Request| it.id.is_some_and(|id| id & hints::RECALL != 0);
+        let urgency = match request {
+            _ if is_evicted => Urgency::Evicted,
+            _ if is_forced || self.leases.has_writer(pid) => Urgency::Required,
+            Some(it) if is_recall(it) && !is_ordered => Urgency::Recalled,
+            // The host of an earlier release states no peak, and may not answer a recall.
+            None if self.holds.has(pid, now) && terms.is_some_and(|it| it.peak > 0) => {
+                Urgency::Preferred
+            }
+            _ => Urgency::Optional,
+        };
+        let size = terms.map_or(0, |it| it.bytes);
+        if size > 0 && self.tree.contains(pid) {
+            // It may have had its peak before it left.
+            let stated = terms.map_or(0, |it| it.peak);
+            self.returns.on_peak(pid, stated.max(room::peak(pid.0)));
+        }
+        let has_siblings = || {
+            let parent = procfs::stat(pid.0).map(|it| Pid(it.ppid));
+            parent.is_ok_and(|it| self.tree.contains(it) && children_of(it).nth(1).is_some())
+        };
+        let counts_peak = match urgency {
+            Urgency::Required => false,
+            Urgency::Optional => request.is_none(),
+            Urgency::Recalled | Urgency::Preferred => true,
+            // Its node may be shutting down, and only a worker is likely to repeat its peak.
+            Urgency::Evicted => {
+                !is_ordered && (!self.returns.has_waited_long(pid, now) || has_siblings())
+            }
+        };
+        let peak = if counts_peak && size > 0 {
+            self.returns.peak(pid)
+        } else {
+            0
+        };
+        Demand {
+            size,
+            peak,
+            urgency,
+        }
+    }
+
     fn find_room(&mut self, pid: Pid, demand: Demand, now: Instant) -> Result<(), String> {
         if demand.urgency == Urgency::Optional && self.might_fill_home(pid, demand.size) {
             return Err("another worker might fill it".to_owned());
+        }
+        if demand.urgency == Urgency::Optional && self.would_leave_again(pid, demand, now) {
+            return Err("workers have had to leave it".to_owned());
         }
         let needed = demand.needed(resident(pid));
         let is_paused = demand.urgency != Urgency::Optional && self.returns.is_paused(pid, now);
@@ -109,20 +156,19 @@ impl Warden {
         let arriving = self.promised_bytes(pid);
         let mut room = self.memory.room(&self.tree, pid);
         let promised = arriving.saturating_add(before.max(self.regrowth(whose)));
-        let fits =
-            |room: Room| !is_paused && needed.saturating_add(promised) <= room.free + room.swap;
-        if fits(room) {
+        let fits = |needed: u64, room: Room| {
+            !is_paused && needed.saturating_add(promised) <= room.free + room.swap
+        };
+        if fits(needed, room) {
             return Ok(());
         }
         room.free = room.free.saturating_sub(promised);
         let text = describe(needed, room);
-        if demand.urgency == Urgency::Optional {
-            self.summarize(|it| {
-                it.note("a process stayed remote for lack of memory at home".into())
-            });
+        if demand.urgency.can_stay() {
+            self.on_stay(pid, demand, &text, now);
+            return Err(text);
         }
-        if demand.urgency == Urgency::Optional || !self.returns.on_shortage(pid, text.clone(), now)
-        {
+        if !self.returns.on_shortage((pid, demand), text.clone(), now) {
             return Err(text);
         }
         self.refresh_active();
@@ -142,15 +188,12 @@ impl Warden {
             is_busy: promised > 0 || nodes::own_load().is_some_and(|it| it.running() >= 50),
         };
         let timeout = config::outage::timeout();
+        let at_present = Demand { peak: 0, ..demand }.needed(resident(pid));
         match self.returns.review((pid, demand), &shortage, timeout, now) {
-            // The node's share may not be enforced at all.
-            Decision::GiveUp if fits(Room::of(pid)) => {
-                self.report_shortage(
-                    pid,
-                    demand,
-                    "exceeds the job's memory to return home",
-                    &text,
-                );
+            // The node's share may not be enforced at all, and a peak may not recur.
+            Decision::GiveUp if fits(at_present, Room::of(pid)) => {
+                let what = "exceeds the job's memory to return home";
+                self.report_shortage(pid, demand, what, &text);
                 return Ok(());
             }
             Decision::GiveUp => {
@@ -166,18 +209,37 @@ impl Warden {
                 self.send_hosts(self.home_copies.reclaim_all(&self.tree));
                 if needed <= room.free + room.swap + shortage.releasable {
                     self.discard_journals();
-                    self.displace_one(now);
+                    self.displace_one(Displace::Any, now);
                 }
             }
         }
         Err(text)
     }
 
+    /// A process continues on its node, because it does not fit.
+    fn on_stay(&mut self, pid: Pid, demand: Demand, text: &str, now: Instant) {
+        self.summarize(|it| it.note("a process stayed remote for lack of memory at home".into()));
+        if demand.urgency != Urgency::Optional {
+            self.returns
+                .on_shortage((pid, demand), text.to_owned(), now);
+        }
+        if demand.urgency == Urgency::Preferred && self.returns.may_report(now) {
+            self.report_shortage(pid, demand, "runs slowly until it can return home", text);
+        }
+    }
+
+    /// How far a process at home is below its peak size on any node.
+    pub(super) fn below_peak(&self, pid: Pid) -> u64 {
+        let remote = self.returns.peak(pid).saturating_sub(resident(pid));
+        room::below_peak(pid.0).max(remote)
+    }
+
     /// What the workers at home have freed, and may allocate again for their next tasks.
-    fn regrowth(&self, whose: Regrowth) -> u64 {
+    pub(super) fn regrowth(&self, whose: Regrowth) -> u64 {
+        let now = Instant::now();
         let counts = |pid| match whose {
             Regrowth::All => true,
-            Regrowth::Running => is_running(pid),
+            Regrowth::Running => is_running(pid) || self.returns.has_just_returned(pid, now),
             Regrowth::Nobody => false,
         };
         let local = self
@@ -186,7 +248,10 @@ impl Warden {
             .filter(|it| it.is_home() && it.frozen() == Frozen::No)
             .map(Process::pid);
         let workers = local.filter(|pid| counts(*pid) && children_of(*pid).next().is_none());
-        workers.map(below_peak).filter(|it| *it >= SMALL).sum()
+        workers
+            .map(|it| self.below_peak(it))
+            .filter(|it| *it >= SMALL)
+            .sum()
     }
 
     /// Whether a process that could also stay may count on returning.
@@ -204,11 +269,11 @@ impl Warden {
     }
 
     /// What the other returns in progress have yet to allocate.
-    fn promised_bytes(&self, except: Pid) -> u64 {
+    pub(super) fn promised_bytes(&self, except: Pid) -> u64 {
         let movers = self.movers.iter().map(|(_, it)| it);
         let working = movers.filter(|it| it.succeeded().is_none() && it.pid() != except);
         let rest = working.filter_map(|it| {
-            let size = self.returns.admitted(it.pid())?.size;
+            let size = self.returns.admitted(it.pid())?.largest();
             Some(size.saturating_sub(resident(it.pid()) + resident(it.own_pid())))
         });
         rest.fold(0, u64::saturating_add)
@@ -222,7 +287,10 @@ impl Warden {
             Outcome::Stayed(it) if self.returns.on_error(pid, Instant::now()) => {
                 self.abandon_return(pid, &format!("{RETURN_FAILS}: {it}"));
             }
-            _ if outcome.is_done() => self.returns.on_returned(pid, Instant::now()),
+            _ if outcome.is_done() => {
+                self.returns.on_returned(pid, Instant::now());
+                self.pressure.on_returned();
+            }
             _ => {}
         }
     }
@@ -257,52 +325,12 @@ impl Warden {
         let Some(process) = self.tree.get(pid).filter(|it| !it.has_request()) else {
             return true;
         };
-        let server = server_for(demand.size, process.node());
+        let mut servers = nodes::servers().unwrap_or_default();
+        servers.retain(|it| Some(it.0) != process.node());
+        let server = server_for(demand.largest(), &mut servers);
         if let Some(node) = server {
             self.submit(pid, Request::queued(Target::Node(node)));
         }
         server.is_some()
     }
-
-    /// Sends the largest worker that can migrate to a server, unless a process is leaving already.
-    fn displace_one(&mut self, now: Instant) {
-        if self.movers.iter().any(|(_, it)| it.departure().is_some()) {
-            return;
-        }
-        let is_free = |it: &&Process| {
-            it.is_home() && !it.is_native() && !it.is_busy() && !it.settings().locked
-        };
-        let local = self.tree.iter().filter(is_free).map(Process::pid);
-        let mut sizes =
-            Vec::from_iter(local.map(|pid| (self.memory.used_by([pid]) + below_peak(pid), pid)));
-        sizes.sort_unstable_by_key(|it| Reverse(it.0));
-        let may_leave = |pid: &Pid| {
-            self.returns.may_displace(*pid, is_running(*pid), now)
-                && children_of(*pid).next().is_none()
-                && admission::obstacle(&self.tree, &self.movers, *pid).is_none()
-        };
-        let mut large = sizes.into_iter().filter(|it| it.0 >= SMALL).map(|it| it.1);
-        if !self.checkpoints.is_gathering()
-            && let Some(pid) = large.find(may_leave)
-            && let Some(node) = server_for(resident(pid) + below_peak(pid), None)
-        {
-            log::debug!("process {pid} leaves for {node} to make room at home");
-            self.returns.on_displaced(pid, now);
-            self.send_to(pid, Target::Node(node));
-        }
-    }
-}
-
-/// A server with room for `bytes`, preferably a fast one. The choice is random, because a node may
-/// refuse the process, and because its report does not show the latest arrivals.
-fn server_for(bytes: u64, except: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
-    let has_room =
-        |(node, load): &(_, Load)| Some(*node) != except && u64::from(load.room_mb()) > bytes >> 20;
-    let rate = |(node, load)| {
-        let seconds = typical_s(&Site::new(node, &load));
-        (unix::chance() / seconds.powi(2), node)
-    };
-    let servers = nodes::servers().ok()?.into_iter().filter(has_room);
-    let best = servers.map(rate).max_by(|a, b| a.0.total_cmp(&b.0));
-    best.map(|it| it.1)
 }

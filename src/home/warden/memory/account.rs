@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::home::warden::link::nodes;
 use crate::home::warden::tree::Tree;
-use crate::sys::cgroup::Cgroups;
+use crate::sys::cgroup::{Cgroups, MemoryBudget};
 use crate::sys::ids::Pid;
 use crate::sys::{load, pagemap, process, procfs};
 
@@ -26,7 +26,10 @@ pub(crate) struct Room {
 impl Room {
     /// What the kernel allows `pid`.
     pub fn of(pid: Pid) -> Room {
-        let budget = Cgroups::of(procfs::living(pid.0)).memory();
+        Room::within(Cgroups::of(procfs::living(pid.0)).unthrottled_memory())
+    }
+
+    fn within(budget: MemoryBudget) -> Room {
         let [total, available, swap] = load::memory()
             .map_or([u32::MAX; 3], |it| [it.total, it.available, it.swap_free])
             .map(|megabytes| u64::from(megabytes) << 20);
@@ -50,7 +53,17 @@ pub(crate) struct Account {
 impl Account {
     /// Like [`Room::of`], but within the node's share.
     pub fn room(&mut self, tree: &Tree, pid: Pid) -> Room {
-        let (room, unused) = (Room::of(pid), self.unused_share(tree));
+        self.within_share(tree, Room::of(pid))
+    }
+
+    /// Like [`Account::room`], but dirty page cache is free: the kernel waits for it, and kills nothing.
+    pub fn room_after_writeback(&mut self, tree: &Tree, pid: Pid) -> Room {
+        let budget = Cgroups::of(procfs::living(pid.0)).memory_after_writeback();
+        self.within_share(tree, Room::within(budget))
+    }
+
+    fn within_share(&mut self, tree: &Tree, room: Room) -> Room {
+        let unused = self.unused_share(tree);
         match unused < room.free {
             true => Room {
                 limit: self.share(),
@@ -112,20 +125,6 @@ impl Account {
 pub(crate) fn private_bytes(pid: Pid) -> u64 {
     let all = procfs::own_bytes(pid.0).unwrap_or(0);
     all.saturating_sub(shared_bytes(pid, all))
-}
-
-/// How far a process is below its peak size.
-pub(crate) fn below_peak(pid: Pid) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let [peak, present] = ["VmHWM:", "VmRSS:"].map(|key| {
-        let value = status
-            .lines()
-            .find_map(|it| it.strip_prefix(key)?.strip_suffix("kB"));
-        value
-            .and_then(|it| it.trim().parse::<u64>().ok())
-            .unwrap_or(0)
-    });
-    peak.saturating_sub(present) << 10
 }
 
 /// The part of `all` that `pid` shares with its parent. It may share more with its children.

@@ -5,8 +5,10 @@
 
 mod account;
 mod journals;
+mod pressure;
 mod returns;
 
-pub(super) use self::account::{Account, Room, below_peak, private_bytes};
+pub(super) use self::account::{Account, Room, private_bytes};
 pub(super) use self::journals::Journals;
+pub(super) use self::pressure::{Excess, Pressure, Usage};
 pub(super) use self::returns::{Decision, Demand, Offer, Regrowth, Returns, Shortage, Urgency};

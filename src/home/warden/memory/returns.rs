@@ -8,6 +8,7 @@ use super::Room;
 use crate::sys::ids::Pid;
 use crate::sys::room::reserve_for;
 use crate::sys::timeout::scaled;
+use crate::wire::offer::WAITS_FOR_MEMORY;
 
 /// How long an offer is held before it is refused and repeated, and a wait goes unreported.
 const HOLD: Duration = Duration::from_secs(2);
@@ -29,15 +30,27 @@ const MAX_ERROR_TIME: Duration = Duration::from_secs(45);
 pub(crate) enum Urgency {
     /// The process can continue where it is.
     Optional,
+    /// It can, but its node recalls all processes.
+    Recalled,
+    /// It can, but each access to shared memory costs it a round trip.
+    Preferred,
     /// It can continue on any other node.
     Evicted,
     Required,
+}
+
+impl Urgency {
+    pub fn can_stay(self) -> bool {
+        !matches!(self, Urgency::Evicted | Urgency::Required)
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Demand {
     /// In bytes; 0 if its host does not tell.
     pub size: u64,
+    /// The size that it is expected to reach again; 0 if only its present one counts.
+    pub peak: u64,
     pub urgency: Urgency,
 }
 
@@ -45,7 +58,11 @@ impl Demand {
     /// The free memory that it needs if home has `present` bytes of it.
     pub fn needed(self, present: u64) -> u64 {
         let missing = self.size.saturating_sub(present);
-        missing.saturating_add(reserve_for(missing))
+        (missing.saturating_add(reserve_for(missing))).max(self.peak.saturating_sub(present))
+    }
+
+    pub fn largest(self) -> u64 {
+        self.size.max(self.peak)
     }
 }
 
@@ -78,6 +95,7 @@ pub(crate) enum Decision {
 }
 
 struct Wait {
+    demand: Demand,
     since: Instant,
     offered_at: Instant,
     review_at: Instant,
@@ -127,12 +145,76 @@ pub(crate) struct Returns {
     turns: HashMap<Pid, Backoff>,
     /// When each process was last sent away to make room.
     displaced: HashMap<Pid, Instant>,
+    /// The peak sizes that hosts have stated. The kernel at home does not know them.
+    peaks: HashMap<Pid, u64>,
+    /// When a user last ordered each process home.
+    orders: HashMap<Pid, Instant>,
+    /// When to look for room for the processes that prefer home.
+    turn_at: Option<Instant>,
+    /// The CPU clocks of the processes at home in nanoseconds, and when they were read.
+    clocks: Option<(HashMap<Pid, u64>, Instant)>,
+    sleepers: Vec<Pid>,
     reported_at: Option<Instant>,
 }
 
 impl Returns {
     pub fn deadline(&self) -> Option<Instant> {
-        self.poll_at
+        self.poll_at.into_iter().chain(self.turn_at).min()
+    }
+
+    pub fn on_peak(&mut self, pid: Pid, bytes: u64) {
+        let peak = self.peaks.entry(pid).or_default();
+        *peak = bytes.max(*peak);
+    }
+
+    pub fn peak(&self, pid: Pid) -> u64 {
+        self.peaks.get(&pid).copied().unwrap_or(0)
+    }
+
+    pub fn on_order(&mut self, pid: Pid, now: Instant) {
+        self.orders.retain(|_, at| now < *at + EXPIRY);
+        self.orders.insert(pid, now);
+    }
+
+    /// Whether a user wants `pid` at home, whatever its peak.
+    pub fn is_ordered(&self, pid: Pid, now: Instant) -> bool {
+        self.orders.get(&pid).is_some_and(|at| now < *at + EXPIRY)
+    }
+
+    /// The processes that wait for a turn, longest wait first, if they are to be examined again.
+    pub fn take_turns(&mut self, now: Instant) -> Vec<(Pid, Demand)> {
+        if self.turn_at.take_if(|at| *at <= now).is_none() {
+            return Vec::new();
+        }
+        let mut all = Vec::from_iter(self.waits.iter().filter(|(_, it)| {
+            it.demand.urgency == Urgency::Preferred && now < it.offered_at + EXPIRY
+        }));
+        all.sort_by_key(|(_, it)| it.since);
+        self.turn_at = all.first().map(|_| now + POLL_INTERVAL);
+        Vec::from_iter(all.into_iter().map(|(pid, it)| (*pid, it.demand)))
+    }
+
+    /// Takes the CPU clocks of the processes at home. The state of a busy one can be that of sleep,
+    /// if it happens to be waiting for the warden.
+    pub fn on_clocks(&mut self, clocks: HashMap<Pid, u64>, now: Instant) {
+        let (before, at) = self.clocks.take().unwrap_or((HashMap::new(), now));
+        let is_idle = |pid: &Pid| {
+            let used = before.get(pid).map(|it| clocks[pid].saturating_sub(*it));
+            used.is_some_and(|it| Duration::from_nanos(it) < (now - at).min(TURN) / 20)
+        };
+        self.sleepers = clocks.keys().copied().filter(is_idle).collect();
+        self.clocks = Some((clocks, now));
+    }
+
+    pub fn has_slept(&self, pid: Pid) -> bool {
+        self.sleepers.contains(&pid)
+    }
+
+    /// `pid` is asked to return. If that fails, it has to ask for another turn.
+    pub fn on_turn(&mut self, pid: Pid) {
+        if let Some(wait) = self.waits.get_mut(&pid) {
+            wait.demand.urgency = Urgency::Optional;
+        }
     }
 
     /// Keeps an offer until the next poll, or returns it if it must be refused.
@@ -220,14 +302,33 @@ impl Returns {
                 .is_none_or(|it| it.has_passed(divisor, now))
     }
 
+    /// Whether `pid` has returned so recently that it may not have begun its next task.
+    pub fn has_just_returned(&self, pid: Pid, now: Instant) -> bool {
+        let since = self.turns.get(&pid).and_then(|it| it.since);
+        since.is_some_and(|at| now < at + TURN)
+    }
+
     pub fn on_displaced(&mut self, pid: Pid, now: Instant) {
         self.displaced.insert(pid, now);
     }
 
-    /// Records a return that is not optional. Returns whether [`Returns::review`] is due.
-    pub fn on_shortage(&mut self, pid: Pid, text: String, now: Instant) -> bool {
-        self.waits.retain(|_, it| now < it.offered_at + EXPIRY);
+    /// Records a return that will be asked for again. Returns whether [`Returns::review`] is due.
+    pub fn on_shortage(
+        &mut self,
+        (pid, demand): (Pid, Demand),
+        text: String,
+        now: Instant,
+    ) -> bool {
+        // The time in which it could still run does not count towards giving up.
+        self.waits.retain(|other, it| {
+            now < it.offered_at + EXPIRY
+                && (*other != pid || it.demand.urgency.can_stay() == demand.urgency.can_stay())
+        });
+        if demand.urgency == Urgency::Preferred {
+            self.turn_at.get_or_insert(now);
+        }
         let wait = self.waits.entry(pid).or_insert(Wait {
+            demand,
             since: now,
             offered_at: now,
             review_at: now + POLL_INTERVAL,
@@ -235,7 +336,7 @@ impl Returns {
             remote_time: Duration::ZERO,
             text: String::new(),
         });
-        (wait.offered_at, wait.text) = (now, text);
+        (wait.demand, wait.offered_at, wait.text) = (demand, now, text);
         now >= wait.review_at
     }
 
@@ -247,7 +348,6 @@ impl Returns {
         timeout: Duration,
         now: Instant,
     ) -> Decision {
-        const REPORT_INTERVAL: Duration = Duration::from_secs(300);
         // All reviews together take about as long as that of one process.
         let pause = REVIEW_INTERVAL * (1 + self.waits.len() as u32 / 8);
         let Some(wait) = self.waits.get_mut(&pid) else {
@@ -271,31 +371,46 @@ impl Returns {
         };
         if now >= wait.idle_since + patience {
             Decision::GiveUp
-        } else if now >= wait.since + HOLD
-            && self
-                .reported_at
-                .is_none_or(|at| now >= at + REPORT_INTERVAL)
-        {
-            self.reported_at = Some(now);
+        } else if now >= wait.since + HOLD && self.may_report(now) {
             Decision::Report
         } else {
             Decision::Wait
         }
     }
 
+    /// Whether to tell the user of a wait now.
+    pub fn may_report(&mut self, now: Instant) -> bool {
+        const INTERVAL: Duration = Duration::from_secs(300);
+        let is_due = self.reported_at.is_none_or(|at| now >= at + INTERVAL);
+        if is_due {
+            self.reported_at = Some(now);
+        }
+        is_due
+    }
+
+    /// How long `pid` has been unable to run.
+    fn waited(&self, pid: Pid, now: Instant) -> Duration {
+        let wait = self
+            .waits
+            .get(&pid)
+            .filter(|it| !it.demand.urgency.can_stay());
+        wait.map_or(Duration::ZERO, |it| now - it.since)
+    }
+
+    pub fn has_waited_long(&self, pid: Pid, now: Instant) -> bool {
+        self.waited(pid, now) >= EXPIRY
+    }
+
     /// Whose regrowth keeps `pid` from returning. The others may be waiting for it, asleep or spinning.
     pub fn regrowth(&self, pid: Pid, urgency: Urgency, now: Instant) -> Regrowth {
         const MAX_WAIT: Duration = Duration::from_secs(120);
-        let waited = self
-            .waits
-            .get(&pid)
-            .map_or(Duration::ZERO, |it| now - it.since);
-        if waited >= MAX_WAIT {
-            Regrowth::Nobody
-        } else if waited >= EXPIRY || urgency == Urgency::Optional {
-            Regrowth::Running
-        } else {
-            Regrowth::All
+        match urgency {
+            Urgency::Recalled => Regrowth::All,
+            Urgency::Optional | Urgency::Preferred => Regrowth::Running,
+            // An evicted process would stay at home for good, and not just for a turn.
+            Urgency::Required if self.waited(pid, now) >= MAX_WAIT => Regrowth::Nobody,
+            _ if self.has_waited_long(pid, now) => Regrowth::Running,
+            _ => Regrowth::All,
         }
     }
 
@@ -308,7 +423,7 @@ impl Returns {
             .waits
             .get(&pid)
             .filter(|it| now < it.offered_at + EXPIRY)?;
-        Some(format!("it waits to return home: {}", wait.text))
+        Some(format!("{WAITS_FOR_MEMORY}: {}", wait.text))
     }
 
     pub fn forget(&mut self, pid: Pid) {
@@ -319,64 +434,10 @@ impl Returns {
         self.errors.remove(&pid);
         self.turns.remove(&pid);
         self.displaced.remove(&pid);
+        self.peaks.remove(&pid);
+        self.orders.remove(&pid);
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_former_sizes_of_other_workers_delay_a_return_only_for_a_while() {
-        let (mut returns, start) = (Returns::default(), Instant::now());
-        assert_eq!(
-            returns.regrowth(Pid(1), Urgency::Optional, start),
-            Regrowth::Running
-        );
-        let each_second = Vec::from_iter((0..=120).map(|second| {
-            let now = start + Duration::from_secs(second);
-            returns.on_shortage(Pid(1), String::new(), now);
-            returns.regrowth(Pid(1), Urgency::Required, now)
-        }));
-        assert_eq!(each_second[..10], [Regrowth::All; 10]);
-        assert_eq!(each_second[10..120], [Regrowth::Running; 110]);
-        assert_eq!(each_second[120], Regrowth::Nobody);
-    }
-
-    #[test]
-    fn a_wait_ends_only_if_nothing_can_free_the_memory() {
-        for (size, urgency, releasable, is_busy, expected) in [
-            (101, Urgency::Required, 90, true, Some(0)),
-            (50, Urgency::Required, 0, false, Some(20)),
-            (50, Urgency::Required, 0, true, None),
-            (50, Urgency::Required, 90, false, Some(60)),
-            (101, Urgency::Evicted, 0, false, Some(60)),
-            (101, Urgency::Evicted, 0, true, None),
-        ] {
-            let room = Room {
-                limit: 100,
-                free: 10,
-                swap: 0,
-                is_dedicated: true,
-            };
-            let shortage = Shortage {
-                needed: size,
-                room,
-                releasable,
-                is_busy,
-                remote_time: Duration::ZERO,
-            };
-            let (mut returns, start) = (Returns::default(), Instant::now());
-            let end = (0..100).find(|second| {
-                let (now, timeout) = (
-                    start + Duration::from_secs(*second),
-                    Duration::from_secs(60),
-                );
-                returns.on_shortage(Pid(1), String::new(), now);
-                returns.review((Pid(1), Demand { size, urgency }), &shortage, timeout, now)
-                    == Decision::GiveUp
-            });
-            assert_eq!(end, expected, "{size} {urgency:?} {releasable} {is_busy}");
-        }
-    }
-}
+mod tests;

@@ -44,6 +44,9 @@ impl Warden {
         if !matches!(message, FromMosd::ListYours { .. } | FromMosd::Weigh { .. }) {
             self.mosd.set_active();
         }
+        if let FromMosd::Weigh { id } = message {
+            self.pressure.on_round(hints::bandwidth(id), Instant::now());
+        }
         match message {
             FromMosd::ListYours { id } => {
                 let procs = self.list(hints::split(id).1);
@@ -61,6 +64,9 @@ impl Warden {
                     // A user who recalls one process does not want the next one to leave.
                     Target::Node(_) | Target::Home => self.pins.forget_nodes(|_| true),
                     _ => {}
+                }
+                if id & hints::RECALL == 0 && Request::new(to).goes_home(self.home()) {
+                    self.returns.on_order(pid, Instant::now());
                 }
                 let mut request = Request::new(self.mailboxes.adjust_target(&self.tree, pid, to));
                 (request.id, request.may_queue) = (Some(id), patient);

@@ -159,6 +159,7 @@ impl Warden {
             memory: Default::default(),
             journals: Default::default(),
             returns: Default::default(),
+            pressure: Default::default(),
             movers: Default::default(),
             cpu_times: Default::default(),
             readers: Default::default(),

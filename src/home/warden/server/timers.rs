@@ -31,6 +31,7 @@ impl Warden {
             self.mosd.deadline(),
             self.journals.deadline(),
             self.returns.deadline(),
+            self.pressure.deadline(),
             self.aftermath.deadline(),
             self.cpu_times.deadline(),
             self.checkpoints.deadlines().map(|(_, at)| at).min(),
@@ -107,6 +108,7 @@ impl Warden {
         for offer in self.returns.take_due(now) {
             self.answer_offer(offer, now);
         }
+        self.check_memory(now);
         self.run_slots(now);
         self.run_placement(now);
         self.sample_job(now);
