@@ -55,6 +55,16 @@ fn a_lost_recipe_leaves_no_target() {
 }
 
 #[test]
+fn make_may_not_ignore_a_lost_recipe() {
+    run("ignored", "3", &[]);
+}
+
+#[test]
+fn a_lost_build_leaves_no_target_that_seems_up_to_date() {
+    run("builds", "2", &[]);
+}
+
+#[test]
 fn data_that_the_job_has_mapped_is_not_undone() {
     run("mappers", "2", &[]);
 }

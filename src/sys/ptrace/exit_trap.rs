@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::waits::{wait_stopped, zombie_status};
@@ -22,6 +22,7 @@ use crate::sys::{ancestry, process, procfs, tracked, unix};
 static TRAPS: Mutex<BTreeMap<i32, Option<Trap>>> = Mutex::new(BTreeMap::new());
 /// The processes whose traps take precedence over optional tracing.
 static ESSENTIAL: Mutex<BTreeMap<Pid, OnFailure>> = Mutex::new(BTreeMap::new());
+static OBSERVERS: Mutex<BTreeMap<Pid, Arc<dyn Observer>>> = Mutex::new(BTreeMap::new());
 /// The process that has set traps. Its forked children must not take the lock.
 static OWNER: AtomicI32 = AtomicI32::new(0);
 /// The process that was last passed to [`set`].
@@ -36,6 +37,12 @@ pub(crate) enum OnFailure {
     Kill,
 }
 
+/// Sees each syscall of a trapped process's main thread, on entry and on exit.
+pub(crate) trait Observer: Send + Sync {
+    /// If not, it is asked about the same stop at each [`serve`].
+    fn may_continue(&self, task: &Stopped) -> bool;
+}
+
 struct Trap {
     pid: i32,
     tracer: i32,
@@ -45,13 +52,14 @@ struct Trap {
 }
 
 impl Trap {
-    fn new(pid: i32, on_failure: OnFailure) -> Option<Trap> {
+    fn new(mut tracer: Tracer) -> Option<Trap> {
+        let pid = tracer.pid;
         let ((requests, inbox), (outbox, replies)) = (channel(), channel());
         let trace = move || {
             let mut is_tracing = Running::attach(pid, 0)
-                .is_ok_and(|it| on_failure == OnFailure::Exit || it.interrupt().is_ok());
+                .is_ok_and(|it| !tracer.sees_syscalls() || it.interrupt().is_ok());
             while is_tracing && outbox.send(process::gettid()).is_ok() && inbox.recv().is_ok() {
-                is_tracing = resume(pid, on_failure).unwrap_or_else(|_| tracked::ends(pid));
+                is_tracing = tracer.resume().unwrap_or_else(|_| tracked::ends(pid));
             }
         };
         let thread = std::thread::Builder::new().name("exit-trap".to_owned());
@@ -74,40 +82,65 @@ impl Trap {
     }
 }
 
-/// Returns false for a job control stop, which must not appear as a tracing stop.
-fn resume(pid: i32, on_failure: OnFailure) -> io::Result<bool> {
-    // Its requests fail only if it has just been killed.
-    let task = Stopped::known(pid);
-    let signo = match wait_stopped(pid, libc::WNOHANG)? {
-        None => return Ok(true),
-        Some(Status::GroupStop(_)) => return Ok(false),
-        Some(Status::SyscallStop) => {
-            let is_failing = task.regs().is_ok_and(|it| {
-                it.is_64_bit() && it.orig_rax == SYS_EXIT_GROUP && it.rdi as u8 != 0
-            });
-            if is_failing {
-                unix::kill(pid, libc::SIGKILL)?;
-            }
-            let _ = task.cont_to_syscall();
-            return Ok(true);
-        }
-        Some(Status::SignalStop(signo)) => signo,
-        Some(_) => 0,
-    };
-    // Even an ignored signal interrupts a traced thread. Only a handler may cause `EINTR`.
-    if let Ok(mut regs) = task.regs()
-        && regs.rax as i64 == -i64::from(EINTR)
-        && regs.orig_rax as i64 >= 0
-        && regs.orig_rax != SYS_CLOSE
-    {
-        regs.rax = -ERESTARTNOHAND as u64;
-        let _ = task.set_regs(&regs);
+/// The state of a trap's thread.
+struct Tracer {
+    pid: i32,
+    on_failure: OnFailure,
+    observer: Option<Arc<dyn Observer>>,
+    /// The observer keeps the process in a syscall stop.
+    is_held: bool,
+}
+
+impl Tracer {
+    fn sees_syscalls(&self) -> bool {
+        self.on_failure == OnFailure::Kill || self.observer.is_some()
     }
-    let _ = match on_failure {
-        OnFailure::Exit => task.cont(signo),
-        OnFailure::Kill => task.pass_to_syscall(signo),
-    };
-    Ok(true)
+
+    /// Returns false for a job control stop, which must not appear as a tracing stop.
+    fn resume(&mut self) -> io::Result<bool> {
+        // Its requests fail only if it has just been killed.
+        let task = Stopped::known(self.pid);
+        let held = self.is_held.then_some(Status::SyscallStop);
+        let Some(status) = wait_stopped(self.pid, libc::WNOHANG)?.or(held) else {
+            return Ok(true);
+        };
+        // The first stop is not at a syscall, but can follow one that has just returned.
+        self.is_held = (self.observer.as_ref()).is_some_and(|it| !it.may_continue(&task));
+        let signo = match status {
+            Status::GroupStop(_) => return Ok(false),
+            Status::SyscallStop if self.is_held => return Ok(true),
+            Status::SyscallStop => {
+                let is_failing = task.regs().is_ok_and(|it| {
+                    it.is_64_bit() && it.orig_rax == SYS_EXIT_GROUP && it.rdi as u8 != 0
+                });
+                if is_failing && self.on_failure == OnFailure::Kill {
+                    unix::kill(self.pid, libc::SIGKILL)?;
+                }
+                let _ = task.cont_to_syscall();
+                return Ok(true);
+            }
+            Status::SignalStop(signo) => signo,
+            _ => 0,
+        };
+        // Even an ignored signal interrupts a traced thread. Only a handler may cause `EINTR`.
+        if let Ok(mut regs) = task.regs()
+            && regs.rax as i64 == -i64::from(EINTR)
+            && regs.orig_rax as i64 >= 0
+            && regs.orig_rax != SYS_CLOSE
+        {
+            regs.rax = -ERESTARTNOHAND as u64;
+            let _ = task.set_regs(&regs);
+        }
+        let _ = match self.sees_syscalls() {
+            true => task.pass_to_syscall(signo),
+            false => task.cont(signo),
+        };
+        Ok(true)
+    }
+}
+
+fn observers() -> MutexGuard<'static, BTreeMap<Pid, Arc<dyn Observer>>> {
+    OBSERVERS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn lock() -> MutexGuard<'static, BTreeMap<i32, Option<Trap>>> {
@@ -121,13 +154,19 @@ fn essential() -> MutexGuard<'static, BTreeMap<Pid, OnFailure>> {
 fn arm(pid: i32) {
     OWNER.store(process::pid(), Ordering::SeqCst);
     let on_failure = essential().get(&Pid(pid)).copied();
+    let observer = observers().get(&Pid(pid)).cloned();
     let mut traps = lock();
     let trap = traps.entry(pid).or_default();
     if trap.is_none()
         && procfs::status(pid).is_ok_and(|it| it.tracer == 0)
         && procfs::stat(pid).is_ok_and(|it| !b"TZ".contains(&it.state))
     {
-        *trap = Trap::new(pid, on_failure.unwrap_or(OnFailure::Exit));
+        *trap = Trap::new(Tracer {
+            pid,
+            on_failure: on_failure.unwrap_or(OnFailure::Exit),
+            observer,
+            is_held: false,
+        });
     }
 }
 
@@ -147,13 +186,20 @@ pub(crate) fn remove() {
     disarm(TARGET.load(Ordering::SeqCst));
 }
 
-/// The trap of a further process. It is removed when this is dropped.
+/// The trap of a further process. It is removed when any guard of that process is dropped.
 pub(crate) struct Guard(Pid);
 
 impl Guard {
     /// With `essential`, the trap takes precedence over optional tracing.
     pub(crate) fn new(pid: Pid, essential: Option<OnFailure>) -> Guard {
         self::essential().extend(essential.map(|it| (pid, it)));
+        Guard(pid)
+    }
+
+    /// Removes any trap that the process has, because the next must stop at syscalls.
+    pub(crate) fn observed(pid: Pid, observer: Arc<dyn Observer>) -> Guard {
+        observers().insert(pid, observer);
+        disarm(pid.0);
         Guard(pid)
     }
 
@@ -171,6 +217,7 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         essential().remove(&self.0);
+        observers().remove(&self.0);
         disarm(self.0.0);
     }
 }

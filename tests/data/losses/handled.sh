@@ -20,5 +20,8 @@ exit(os.wait()[1] != 0)' & p=$!
 lose; ends 0; prints 137; [ ! -s count ] || fail "wc has counted"
 
 works sh -c "($retry) | cat"
+# A pipe for its errors does not hide its status.
+works sh -c "($retry) 2>&1 | grep -x ."
+works bash -c 'until tool >part 2> >(cat >&2); do :; done; cat part'
 # The writer closes its output, and waits for the reader to finish.
 works sh -c "($retry; exec >&-; until [ -e go ]; do sleep 0.1; done) | (cat; touch go)"

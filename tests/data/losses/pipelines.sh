@@ -4,6 +4,7 @@ for shell in sh bash; do
     fails $shell -c 'n=$(tool; :); echo $n'
 done
 fails bash -c 'wc -l <(tool)'
+fails sh -c 'tool 2>&1 >part | wc -l'
 fails perl -e 'print `tool 2>&1 | wc -l`; kill $?, $$'
 # The shell ignores the status of a process that passes the failure on.
 fails sh -c 'xargs tool </dev/null | wc -l'

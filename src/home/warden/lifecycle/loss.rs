@@ -6,7 +6,9 @@ use super::recovery::home_room_mb;
 use crate::config::host_label;
 use crate::home::mover::recovery::Protection;
 use crate::home::warden::Warden;
-use crate::home::warden::losses::{Command, Verdict, incomplete_files, incomplete_task_files};
+use crate::home::warden::losses::{
+    Aftermath, Command, Verdict, incomplete_files, incomplete_task_files,
+};
 use crate::home::warden::migration::Mover;
 use crate::home::warden::outage::tell_user;
 use crate::home::warden::tree::{children_of, lineage};
@@ -80,6 +82,12 @@ impl Warden {
             .filter(|_| !is_replaced);
         self.interrupt_traced_waits(pid);
         self.trap_watched();
+        for build in Aftermath::builds_read_by(&self.tree, pid) {
+            self.kill_command(&build, "the reader of its output has been lost");
+        }
+        for notice in self.aftermath.abandon_builds(&self.tree, pid) {
+            tell_user(&self.tree, pid, &notice);
+        }
         // Scripts look for this line. The stub prints it too, unless it is killed first.
         if let Some(node) = node
             && (failure.is_some() || !self.tree.stderr().is_behind(pid, 2))
@@ -153,6 +161,10 @@ impl Warden {
     }
 
     pub(crate) fn check_stalls(&mut self) {
+        while let Some(make) = self.aftermath.ignoring_make() {
+            let why = "it ignores the failure of a recipe, and would keep an incomplete target";
+            self.kill_command(&make, why);
+        }
         self.trap_watched();
         let remote_ns = |pid| self.cpu_times.remote_ns(pid);
         for (command, verdict) in self.aftermath.check(&self.tree, remote_ns) {

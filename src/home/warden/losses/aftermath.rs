@@ -4,32 +4,44 @@ use std::cmp::Reverse;
 use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
-use super::command::{Command, runs_commands};
-use super::pipelines::{unchecked_output, visible_lineage};
-use super::programs::is_shell;
+use super::command::{Command, replace_readers, runs_commands};
+use super::ignored::ObservedMake;
+use super::pipelines::{outputs_read_by, unchecked_output, visible_lineage};
+use super::programs::{is_build_tool, is_shell};
 use super::recipes;
 use super::stall::{Stall, State, Usage, Verdict};
+use super::unfinished::Unfinished;
 use super::waits::Waits;
 use super::watch::{Failure, Harm, Watch};
 use crate::home::mover::recovery::Protection;
 use crate::home::warden::tree::{Process, Tree, children_of, next_scan};
 use crate::sys::ids::Pid;
-use crate::sys::ptrace::exit_trap::{self, OnFailure};
+use crate::sys::ptrace::exit_trap::{self, Guard, OnFailure};
 use crate::sys::timeout::scaled;
 use crate::sys::{procfs, tracked};
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// Between attempts to set the exit trap of a process that has another tracer.
 const TRAP_PERIOD: Duration = Duration::from_millis(10);
+/// How long killed recipes get to complete their last write.
+const DEATH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a killed command's end is hidden while its builds delete their targets.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Aftermath {
     /// The pipes and sockets that the job was started with.
     inherited: Vec<String>,
     watches: Vec<Watch>,
+    makes: Vec<ObservedMake>,
+    unfinished: Unfinished,
     terminated: Vec<Command>,
+    /// The traps of killed leaders, and when they expire. A caller could otherwise start the next build too early.
+    hidden: Vec<(Guard, Instant)>,
     stalls: Vec<(Command, Stall)>,
     check_at: Instant,
     trap_at: Instant,
+    /// As a deadline, it is due at once.
+    created_at: Instant,
 }
 
 impl Aftermath {
@@ -37,10 +49,14 @@ impl Aftermath {
         Aftermath {
             inherited,
             watches: Vec::new(),
+            makes: Vec::new(),
+            unfinished: Unfinished::default(),
             terminated: Vec::new(),
+            hidden: Vec::new(),
             stalls: Vec::new(),
             check_at: Instant::now(),
             trap_at: Instant::now(),
+            created_at: Instant::now(),
         }
     }
 
@@ -56,7 +72,11 @@ impl Aftermath {
         {
             lineage.truncate(index);
         }
-        failures.extend(recipes::failures(&lineage));
+        let is_at_home = |pid| tree.get(pid).and_then(Process::node).is_none();
+        failures.extend(recipes::failures(&lineage, is_at_home));
+        for pair in lineage.windows(2).filter(|it| is_build_tool(it[1])) {
+            self.on_loss_in_recipe(pair[0], pair[1], is_at_home(pair[1]));
+        }
         failures.retain(|it| it.pid != pid || !it.is_harmless_if_killed);
         // Of the commands that fail with one process, the largest contains the others.
         failures.sort_by_cached_key(|it| Reverse(it.command.members().len()));
@@ -75,6 +95,71 @@ impl Aftermath {
         // Its children leave the command, but can keep its pipes open.
         self.follow(Command::led_by(&Vec::from_iter(children_of(pid))));
         own.into_iter().next()
+    }
+
+    fn on_loss_in_recipe(&mut self, recipe: Pid, tool: Pid, is_at_home: bool) {
+        self.unfinished.note(tool, &Command::led_by(&[recipe]));
+        let is_terminated = self.terminated.contains(&Command::led_by(&[tool]));
+        if is_at_home && !is_terminated && recipes::deletes_if_killed(tool, recipe) {
+            if !self.makes.iter().any(|it| it.pid == tool) {
+                self.makes.push(ObservedMake::new(tool));
+            }
+            let makes = self.makes.iter().filter(|it| it.pid == tool);
+            makes.for_each(|it| it.add_recipe(recipe));
+        }
+    }
+
+    /// If `pid` is make or ninja, or has such descendants that are lost with it, kills their recipes and
+    /// invalidates the files that those were writing. That cannot wait for the descendants' own
+    /// reports, because the caller of `pid` may start the next build. Returns the notices for the user.
+    pub(crate) fn abandon_builds(&mut self, tree: &Tree, pid: Pid) -> Vec<String> {
+        let node = |pid| tree.get(pid).and_then(Process::node);
+        let is_lost = |it: Pid| {
+            it == pid
+                || node(it) == node(pid) && !Protection::of(it.0).is_some_and(|it| it.has_point())
+        };
+        let mut tools = Command::led_by(&[pid]).members();
+        tools.retain(|it| is_build_tool(*it) && is_lost(*it));
+        let mut notices = Vec::from_iter(tools.iter().flat_map(|it| self.abandon_build(*it)));
+        if tools.contains(&pid) {
+            notices
+                .push("delete any other target that the lost build had begun to write".to_owned());
+        }
+        notices
+    }
+
+    fn abandon_build(&mut self, pid: Pid) -> Vec<String> {
+        let recipes = Command::led_by(&Vec::from_iter(children_of(pid)));
+        let mut writers = recipes.members();
+        writers.retain(|it| !is_build_tool(*it));
+        self.unfinished.note(pid, &recipes);
+        self.kill(&recipes);
+        let deadline = Instant::now() + DEATH_TIMEOUT;
+        while writers.iter().any(|it| tracked::alive(it.0)) && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        self.unfinished.invalidate(pid)
+    }
+
+    /// The builds whose output the lost `pid` was reading. They must be killed: `SIGPIPE` would end
+    /// make and its recipes without deleting their targets.
+    pub(crate) fn builds_read_by(tree: &Tree, pid: Pid) -> Vec<Command> {
+        let mut tools = Command::of(tree, pid).members();
+        tools.retain(|it| is_build_tool(*it) && !outputs_read_by(*it, &[pid]).is_empty());
+        tools.iter().for_each(|it| replace_readers(*it, &[pid]));
+        let is_outermost = |tool: &&Pid| {
+            !visible_lineage(**tool)
+                .skip(1)
+                .any(|it| tools.contains(&it))
+        };
+        let outermost = tools.iter().filter(is_outermost);
+        outermost.map(|it| Command::led_by(&[*it])).collect()
+    }
+
+    /// A make that ignores the failure of a recipe after a loss. It waits to be killed.
+    pub(crate) fn ignoring_make(&self) -> Option<Command> {
+        let make = self.makes.iter().find(|it| it.ignores_failure())?;
+        Some(make.command.clone())
     }
 
     fn pipeline_failures(&self, tree: &Tree, lineage: &[Pid]) -> Vec<Failure> {
@@ -119,31 +204,62 @@ impl Aftermath {
             .next()
     }
 
-    fn untrapped(&self) -> impl Iterator<Item = &Watch> {
-        self.watches
-            .iter()
-            .filter(|it| !exit_trap::is_set(it.failure.pid))
+    fn untrapped(&self) -> impl Iterator<Item = (Pid, &Guard)> {
+        let watched = self.watches.iter().map(|it| (it.failure.pid, &it.trap));
+        let all = watched.chain(self.makes.iter().map(|it| (it.pid, &it.trap)));
+        all.filter(|(pid, _)| !exit_trap::is_set(*pid))
     }
 
     /// `is_busy` tells whether another part of mos is about to trace a process.
     pub(crate) fn set_traps(&mut self, is_busy: impl Fn(Pid) -> bool) {
-        for watch in self.untrapped().filter(|it| !is_busy(it.failure.pid)) {
-            watch.trap.set();
+        let is_cleaning_up = !self.hidden.is_empty() && self.is_cleaning_up();
+        self.hidden
+            .retain(|(_, end)| is_cleaning_up && Instant::now() < *end);
+        let mut makes = std::mem::take(&mut self.makes);
+        makes.retain(|it| self.is_needed(it));
+        self.makes = makes;
+        for (_, trap) in self.untrapped().filter(|(pid, _)| !is_busy(*pid)) {
+            trap.set();
         }
         // A debugger or a stop can last long.
-        let pause = |it: &Watch| {
-            if is_busy(it.failure.pid) {
-                TRAP_PERIOD
-            } else {
-                PERIOD
-            }
+        let pause = |(pid, _)| {
+            if is_busy(pid) { TRAP_PERIOD } else { PERIOD }
         };
         let pause = self.untrapped().map(pause).min();
+        let pause = (!self.hidden.is_empty()).then_some(TRAP_PERIOD).or(pause);
         self.trap_at = Instant::now() + pause.unwrap_or_default();
+    }
+
+    /// A watch of the same process shares the trap.
+    fn is_needed(&self, make: &ObservedMake) -> bool {
+        self.watches.iter().any(|it| it.failure.pid == make.pid)
+            || make.has_recipes() && tracked::alive(make.pid.0)
+    }
+
+    fn is_cleaning_up(&self) -> bool {
+        let is_running = |it: &Command| !it.members().is_empty();
+        self.terminated.iter().any(is_running)
     }
 
     pub(crate) fn kill(&mut self, command: &Command) {
         let members = command.members();
+        for &tool in members.iter().filter(|it| is_build_tool(**it)) {
+            self.unfinished.note(tool, &Command::led_by(&[tool]));
+        }
+        let makes = self.makes.iter();
+        makes
+            .filter(|it| it.command == *command || members.contains(&it.pid))
+            .for_each(ObservedMake::release);
+        if members.iter().any(|it| is_build_tool(*it)) || self.is_cleaning_up() {
+            let is_watched = |pid| self.watches.iter().any(|it| it.failure.pid == pid);
+            let is_free =
+                |it: &Pid| members.contains(it) && !is_build_tool(*it) && !is_watched(*it);
+            for leader in Vec::from_iter(command.leaders().filter(is_free)) {
+                let trap = Guard::new(leader, None);
+                trap.set();
+                self.hidden.push((trap, Instant::now() + CLEANUP_TIMEOUT));
+            }
+        }
         command.kill(&mut self.terminated);
         self.watches
             .retain(|it| !it.failure.command.is_among(&members));
@@ -151,8 +267,13 @@ impl Aftermath {
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        let check = (!self.stalls.is_empty() || !self.watches.is_empty()).then_some(self.check_at);
-        self.untrapped().next().map(|_| self.trap_at).or(check)
+        let is_idle = self.stalls.is_empty() && self.watches.is_empty() && self.makes.is_empty();
+        let check = (!is_idle).then_some(self.check_at);
+        // A trap also hides the end of make from its parent, so it must not outlast its purpose.
+        let is_urgent = |it: &ObservedMake| it.ignores_failure() || !self.is_needed(it);
+        let urgent = self.makes.iter().any(is_urgent).then_some(self.created_at);
+        let has_trap_work = self.untrapped().next().is_some() || !self.hidden.is_empty();
+        urgent.or(has_trap_work.then_some(self.trap_at).or(check))
     }
 
     pub(crate) fn check(

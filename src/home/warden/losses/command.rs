@@ -1,12 +1,15 @@
 //! The part of a job that fails together with a lost process.
 
 use std::collections::HashSet;
+use std::fs::File;
+use std::io;
 use std::time::{Duration, Instant};
 
-use super::pipelines::{unchecked_output, visible_lineage};
+use super::pipelines::{outputs_read_by, unchecked_output, visible_lineage};
 use super::programs::{arguments, is_build_tool, is_shell};
+use super::recipes::keeps_going;
 use crate::home::warden::tree::{Tree, children_of, lineage};
-use crate::sys::ids::Pid;
+use crate::sys::ids::{Fd, Pid};
 use crate::sys::ptrace::exit_trap;
 use crate::sys::{abi, ancestry, procfs, tracked, unix};
 
@@ -16,6 +19,20 @@ const SIGNAL_TIMEOUT: Duration = Duration::from_secs(2);
 fn is_pending(pid: Pid, signal: i32) -> bool {
     tracked::alive(pid.0)
         && procfs::status(pid.0).is_ok_and(|it| it.shared_pending & abi::bit(signal) != 0)
+}
+
+/// Discards the output of a build tool from now on, if it goes to one of `readers`, which are about to die.
+/// make announces each target before it deletes it, and would die of `SIGPIPE`.
+pub(super) fn replace_readers(tool: Pid, readers: &[Pid]) {
+    for Fd(fd) in outputs_read_by(tool, readers) {
+        let started = File::open(format!("/proc/{tool}/fd/{fd}")).and_then(|mut pipe| {
+            let thread = std::thread::Builder::new().name("discard".to_owned());
+            thread.spawn(move || io::copy(&mut pipe, &mut io::sink()))
+        });
+        if let Err(error) = started {
+            log::warn!("cannot read the output of process {tool}: {error}");
+        }
+    }
 }
 
 /// Whether the children of `pid` are independent commands: it is `mosrun -S`, or an interactive shell.
@@ -56,7 +73,8 @@ impl Command {
     }
 
     /// What must be killed if the output of `pid` is cut short: the script that has made the pipe, and
-    /// the build of which that is a recipe. Any other caller gets the script's status, and may retry.
+    /// the build of which that is a recipe, except under `make -k`. Any other caller gets the script's
+    /// status, and may retry.
     pub(super) fn around_writer(tree: &Tree, inherited: &[String], pid: Pid) -> Command {
         let pairs = visible_lineage(pid).zip(visible_lineage(pid).skip(1));
         pairs
@@ -64,7 +82,7 @@ impl Command {
             .find(|&(child, parent)| {
                 let is_subshell = is_shell(parent) && arguments(child) == arguments(parent);
                 !is_subshell
-                    && !is_build_tool(parent)
+                    && (!is_build_tool(parent) || keeps_going(parent, child))
                     && unchecked_output(tree, inherited, child).is_none()
             })
             .map_or_else(
@@ -78,6 +96,10 @@ impl Command {
         Command {
             leaders: leaders.iter().copied().filter_map(identify).collect(),
         }
+    }
+
+    pub(super) fn leaders(&self) -> impl Iterator<Item = Pid> {
+        self.leaders.iter().map(|it| it.0)
     }
 
     pub(super) fn is_among(&self, pids: &[Pid]) -> bool {
@@ -106,6 +128,8 @@ impl Command {
             new.for_each(|it| send(it, libc::SIGSTOP));
             members = self.members();
         }
+        let tools = members.iter().filter(|it| is_build_tool(**it));
+        tools.for_each(|it| replace_readers(*it, &members));
         let deadline = Instant::now() + SIGNAL_TIMEOUT;
         for pid in &members {
             // make deletes its unfinished targets, which it would later take to be up to date.

@@ -3,11 +3,13 @@
 
 mod aftermath;
 mod command;
+mod ignored;
 mod outputs;
 mod pipelines;
 mod programs;
 mod recipes;
 mod stall;
+mod unfinished;
 mod waits;
 mod watch;
 

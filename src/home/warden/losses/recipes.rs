@@ -35,17 +35,18 @@ const MAX_SCRIPT: u64 = 1 << 16;
 
 /// One failure for each build tool in `lineage`, which is a lost process followed by its ancestors.
 /// It is that of the recipe's outermost process that could handle the loss, or of the lost process.
-pub(super) fn failures(lineage: &[Pid]) -> Vec<Failure> {
+pub(super) fn failures(lineage: &[Pid], is_at_home: impl Fn(Pid) -> bool) -> Vec<Failure> {
     let failure = |index: usize| {
         let (tool, recipe) = (lineage[index], lineage[index - 1]);
         let mut callers = lineage[1..index].iter().copied();
         let pid = callers
             .rfind(|it| may_handle_failure(*it))
             .unwrap_or(lineage[0]);
-        let flags = make_flags(recipe);
-        // make captures only the output of `$(shell ...)`, whose status it ignores.
-        let deletes_if_killed =
-            is_make(tool) && !flags.contains('i') && captured_output(tool, recipe).is_none();
+        // Only at home can make be seen to ignore an error. Without `-k`, little is gained by trusting it.
+        let deletes_if_killed = match is_at_home(tool) {
+            true => deletes_if_killed(tool, recipe),
+            false => keeps_going(tool, recipe),
+        };
         let is_harmless_if_killed = deletes_if_killed && pid == recipe;
         let victim = if deletes_if_killed && pid != recipe {
             recipe
@@ -59,7 +60,7 @@ pub(super) fn failures(lineage: &[Pid]) -> Vec<Failure> {
             harm: Harm::Target,
             is_harmless_if_killed,
             // Without `-k`, the failure ends the build anyway.
-            on_failure: match is_harmless_if_killed && flags.contains('k') {
+            on_failure: match is_harmless_if_killed && keeps_going(tool, recipe) {
                 true => OnFailure::Kill,
                 false => OnFailure::Exit,
             },
@@ -67,6 +68,17 @@ pub(super) fn failures(lineage: &[Pid]) -> Vec<Failure> {
     };
     let tools = (1..lineage.len()).filter(|index| is_build_tool(lineage[*index]));
     tools.map(failure).collect()
+}
+
+/// Whether `tool` deletes the target if `recipe` dies of a signal, unless its makefile ignores that error.
+pub(super) fn deletes_if_killed(tool: Pid, recipe: Pid) -> bool {
+    // make captures only the output of `$(shell ...)`, whose status it ignores.
+    is_make(tool) && !make_flags(recipe).contains('i') && captured_output(tool, recipe).is_none()
+}
+
+/// Whether it then also builds the other targets.
+pub(super) fn keeps_going(tool: Pid, recipe: Pid) -> bool {
+    make_flags(recipe).contains('k') && deletes_if_killed(tool, recipe)
 }
 
 fn environment(pid: Pid) -> String {

@@ -1,0 +1,38 @@
+needs make ninja
+unset BASH_ENV MAKEFLAGS
+touch -d yesterday input
+# make or ninja is lost together with its recipe, and so can delete nothing.
+rebuilds() {
+    start -L -2 "$@"; lose; ends 137; says "($1) was lost"
+    "$@" >/dev/null && [ "$(echo $(cat target))" = "1 2" ] || fail "$case: $(cat target said)"
+    [ -s said ] && [ -e out ] || fail "$case: the output of the build has been renamed"
+    rm target
+}
+
+printf 'target:\n\ttool >$@\n' >Makefile
+rebuilds make; says "/target may be incomplete, and has been renamed"
+[ "$(cat target.incomplete-$p)" = 1 ] || fail "the data is gone"
+
+echo earlier >log
+printf 'target: input\n\t: >$@\n\ttool >>$@ 3>>log\n' >Makefile
+rebuilds make; says "/target may be incomplete, and has been dated"
+[ "$(cat log)" = earlier ] || fail "the log is gone"
+
+# ninja's log still has the entry of the first build.
+printf 'rule run\n command = tool >$out\nbuild target: run input\n' >build.ninja
+ninja >/dev/null; rm target
+rebuilds ninja
+
+# The job does not end before its files are safe from the next build.
+printf 'target:\n\ttool >$@\n' >Makefile
+start -L -2 sh -c 'make; :'; lose; wait $p
+[ ! -e target ] || fail "$case: the target is kept: $(cat said)"
+
+# make announces a deletion first, so it needs a reader for its output.
+printf 'target:\n\ttool | cat >$@\n' >Makefile
+start sh -c 'make 2>&1 | cat'; until_ok test -s target; lose; wait $p
+[ ! -e target ] || fail "$case: the target is kept: $(cat said)"
+printf 'target:\n\t(echo 1; until [ -e go ]; do sleep 0.1; done; echo note >&2; echo 2) >$@\n' >Makefile
+start sh -c 'make 2>&1 | tool >/dev/null'; until_ok test -s target; lose
+until_ok grep "Lost communication" said; touch go; ends 137
+[ ! -e target ] || fail "$case: the target is kept: $(cat said)"
