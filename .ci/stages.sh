@@ -21,7 +21,7 @@ stage_setup() {
     install_packages gcc libc6-dev python3 perl procps \
         bc bindfs btrfs-progs bzip2 dc e2fsprogs fuse3 gawk git iproute2 lua5.4 m4 make mandoc musl-tools \
         nftables ninja-build openssh-client openssh-server parallel python3-joblib python3-numpy python3-venv \
-        socat sqlite3 squashfs-tools systemd tzdata xz-utils zstd
+        socat sqlite3 squashfs-tools systemd time tzdata xz-utils zstd
 }
 
 # Runs a cargo command whose tests must not run as root.

@@ -13,22 +13,68 @@ import sys
 import time
 from pathlib import Path
 
+import isolation
 import processes
+from program import LOSSES, NETWORK_FAILURES, SLOW_FAILURES
 
 SERVERS = 2, 3
-POLL_SECONDS = 0.02
+POLL_SECONDS, IDLE_SECONDS = 0.02, 0.5
 # Longer than the MOS_NETWORK_TIMEOUT that cluster.py sets.
 PAUSE_SECONDS = 12
+# The shortest outage-timeout that mos accepts.
+OUTAGE_SECONDS = 45
+RESTART_SECONDS, RESTART_CHECKS = 2, 10
+
+
+def node_file(node, name):
+    return Path(os.environ["MOS_PLAYGROUND"], f"node-{node}", "etc/mosix", name)
 
 
 def mosd(node):
-    root = Path(os.environ["MOS_PLAYGROUND"], f"node-{node}")
-    return int((root / "etc/mosix/var/mosd.pid").read_text())
+    return int(node_file(node, "var/mosd.pid").read_text())
 
 
 def count_guests(node):
     lines = map(processes.command_line, processes.descendants(mosd(node)))
     return sum(bool(it) and not it.startswith("mos-") for it in lines)
+
+
+def restarter(node):
+    """Returns a function that starts the node's mosd again, as after a reboot."""
+    pid = mosd(node)
+    words, variables = (
+        Path(f"/proc/{pid}/{it}").read_text().split("\0")[:-1]
+        for it in ("cmdline", "environ")
+    )
+    program, cpus = os.readlink(f"/proc/{pid}/exe"), os.sched_getaffinity(pid)
+
+    def knows_all(variables):
+        command = [Path(os.environ["MOS_PLAYGROUND"], "bin/mosctl"), "localstatus"]
+        result = subprocess.run(
+            command, env=variables, capture_output=True, check=False
+        )
+        return b"3 of 3 nodes respond" in result.stdout
+
+    def restart():
+        environment = dict(it.split("=", 1) for it in variables)
+        with open(node_file(node, "var/mosd.log"), "ab") as log:
+            daemon = subprocess.Popen(
+                words,
+                executable=program,
+                env=environment,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+        os.sched_setaffinity(daemon.pid, cpus)
+        for _ in range(RESTART_CHECKS):
+            time.sleep(RESTART_SECONDS / RESTART_CHECKS)
+            if knows_all(environment) and knows_all(None):
+                return True
+        return False
+
+    return restart
 
 
 class Gate:
@@ -37,16 +83,24 @@ class Gate:
     def __init__(self, path, failure):
         self.path, self.failure = Path(path), failure
         self.is_open = self.was_remote = self.has_loss = False
-        self.paused, self.pause_end = [], 0
+        # What ends a failure that lasts for a while, and when.
+        self.ending, self.end_time = None, 0
+        self.restart = None
+        self.older_pids = set(processes.all_pids())
+        if failure == "cut":
+            for node in 1, *SERVERS:
+                node_file(node, "outage-timeout").write_text(f"{OUTAGE_SECONDS}s\n")
         for node in 0, *SERVERS:
             (self.path / str(node)).mkdir(parents=True)
 
     def poll(self):
-        if self.paused and time.monotonic() > self.pause_end:
-            self.resume()
+        if time.monotonic() > self.end_time:
+            self.end_failure()
         if self.is_open:
             return
-        for pid in processes.all_pids():
+        pids = set(processes.all_pids())
+        self.older_pids &= pids
+        for pid in pids - self.older_pids:
             parent, name = os.path.split(processes.directory(pid))
             if parent == str(self.path):
                 self.fail(int(name) or max(SERVERS, key=count_guests))
@@ -58,16 +112,26 @@ class Gate:
         self.was_remote = count_guests(node) > 0
         if self.failure == "none" or not self.was_remote:
             return
-        stopped = processes.signal_tree(mosd(node), signal.SIGSTOP)
+        self.has_loss = self.failure in LOSSES
+        self.end_time = time.monotonic() + PAUSE_SECONDS
+        if self.failure in NETWORK_FAILURES:
+            address = node_file(node, "mosip").read_text().strip()
+            isolation.set_connected(address, False)
+            if self.failure == "outage":
+                self.ending = lambda: isolation.set_connected(address, True)
+            return
         if self.failure == "kill":
-            processes.signal_all(stopped, signal.SIGKILL)
-            self.has_loss = True
-        else:
-            self.paused, self.pause_end = stopped, time.monotonic() + PAUSE_SECONDS
+            self.restart = restarter(node)
+        stopped = processes.signal_tree(mosd(node), signal.SIGSTOP)
+        number = signal.SIGCONT if self.failure == "pause" else signal.SIGKILL
+        self.ending = lambda: processes.signal_all(stopped, number)
+        if self.failure == "kill":
+            self.end_failure()
 
-    def resume(self):
-        processes.signal_all(self.paused, signal.SIGCONT)
-        self.paused = []
+    def end_failure(self):
+        ending, self.ending = self.ending, None
+        if ending:
+            ending()
 
 
 def start(request):
@@ -102,16 +166,17 @@ def list_remaining(directory):
     ]
 
 
-def run(request):
+def run(request, gate):
     """As in a pipeline, a command has ended only when its output is closed."""
-    gate = request["gate"] and Gate(request["gate"], request["failure"])
     deadline = time.monotonic() + request["timeout"]
-    deadline += PAUSE_SECONDS * (request["failure"] == "pause")
+    deadline += OUTAGE_SECONDS * (request["failure"] in SLOW_FAILURES)
     job = start(request)
     outputs = {job.stdout: b"", job.stderr: b""}
     pipes = [it for it in outputs if it]
     while (pipes or job.poll() is None) and time.monotonic() < deadline:
-        for pipe in select.select([sys.stdin, *pipes], [], [], POLL_SECONDS)[0]:
+        is_idle = pipes and (not gate or gate.is_open)
+        pause = IDLE_SECONDS if is_idle else POLL_SECONDS
+        for pipe in select.select([sys.stdin, *pipes], [], [], pause)[0]:
             if pipe is sys.stdin:  # The runner has ended.
                 sys.exit()
             data = os.read(pipe.fileno(), 1 << 16)
@@ -123,7 +188,7 @@ def run(request):
             gate.poll()
     status = None if pipes else job.poll()
     if gate:
-        gate.resume()
+        gate.end_failure()
     return {
         "status": status,
         "stdout": outputs[job.stdout].decode(errors="replace"),
@@ -134,7 +199,19 @@ def run(request):
     }
 
 
-if __name__ == "__main__":
+def serve():
+    """The request "restart" is for the server that was killed. Its reply is its success."""
     print("ready", flush=True)
-    for line in sys.stdin:
-        print(json.dumps(run(json.loads(line))), flush=True)
+    restart = None
+    for request in map(json.loads, sys.stdin):
+        if request == "restart":
+            reply = bool(restart and restart())
+        else:
+            gate = request["gate"] and Gate(request["gate"], request["failure"])
+            reply = run(request, gate)
+            restart = gate.restart if gate else restart
+        print(json.dumps(reply), flush=True)
+
+
+if __name__ == "__main__":
+    serve()

@@ -1,5 +1,6 @@
 """Compares a program's outcome with that of its native run."""
 
+import re
 from collections import Counter
 
 MAX_LINES = 8
@@ -20,7 +21,30 @@ def differences(program, native, other):
     found = []
     if other.status != native.status:
         found.append(f"status {other.status}, natively {native.status}")
-    for name in sorted(native.outputs.keys() | other.outputs.keys()):
+    names = native.outputs.keys() | other.outputs.keys()
+    return found + output_differences(program, native, other, names)
+
+
+def lost_names(outcome):
+    text = "\n".join(outcome.outputs["stderr"])
+    return re.findall(r"mosrun: process \d+ \((.*?)\) was lost", text)
+
+
+def lasting_damage(program, native, other):
+    """Returns the differences that not even a reported loss excuses."""
+    names = [f"file {it}" for it in program.required_files(lost_names(other))]
+    found = output_differences(program, native, other, names)
+    if second := other.second:
+        names = [it for it in native.outputs if it.startswith("file ")]
+        changed = output_differences(program, native, second, names)
+        changed += [f"status {second.status}"] * (second.status != 0)
+        found += [f"after a second run, {it}" for it in changed]
+    return found
+
+
+def output_differences(program, native, other, names):
+    found = []
+    for name in sorted(names):
         if name not in native.outputs or name not in other.outputs:
             found.append(f"{name}: {'missing' if name in native.outputs else 'extra'}")
             continue
@@ -49,6 +73,8 @@ def has_reported_loss(program, native, outcome):
     that is wrong.
     """
     if not (outcome.has_loss and outcome.status and outcome.outputs["stderr"]):
+        return False
+    if program.must_finish(lost_names(outcome)):
         return False
     stdout = outcome.outputs["stdout"]
     if outcome.status != native.status or program.last_line not in stdout:

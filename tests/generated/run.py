@@ -17,13 +17,17 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import contextmanager
 from pathlib import Path
 
+import isolation
 import pools
+import scripts
 import trial
-from cluster import Cluster, ClusterError
+from cluster import Cluster, ClusterError, playground_settings
+from program import LOSSES
 
 # A family has a space.Space in SPACE, and two functions of a case and the options: program()
-# returns a program.Program, and missing() names a tool that it lacks.
-FAMILIES = {"pools": pools}
+# returns a program.Program, and missing() names a tool that it lacks. It may have
+# build_tools(directory), which fills a directory in the programs' PATH.
+FAMILIES = {"pools": pools, "scripts": scripts}
 # While a hang is shrunk, the limit is this part of --timeout.
 SHRINKING_SHARE = 1 / 10
 # A share is checked only among this many programs or more.
@@ -78,7 +82,8 @@ def choose_cases(space, options):
 
 def listing(program):
     name, script = next(iter(program.files.items()))
-    command = shlex.join(["mosrun", *program.options, *program.command])
+    words = [*program.launcher, "mosrun", *program.options, *program.command]
+    command = shlex.join(words)
     command += " >stdout" if program.has_output_file else ""
     return f"# {name}\n{script}\n# {command}"
 
@@ -87,6 +92,9 @@ class Runner:
     def __init__(self, options, top):
         self.options, self.space = options, options.generator.SPACE
         self.clusters = [Cluster(options.mos, top, it) for it in range(options.jobs)]
+        if hasattr(options.generator, "build_tools"):
+            self.clusters[0].tools.mkdir()
+            options.generator.build_tools(self.clusters[0].tools)
         self.idle = queue.SimpleQueue()
         for cluster in self.clusters:
             self.idle.put(cluster)
@@ -130,7 +138,13 @@ class Runner:
 
     def run_all(self):
         """Returns the index, case and verdict of each program, in their order."""
-        futures = [self.threads.submit(self.timed, *it) for it in self.options.cases]
+        # This order starts the slow programs first, and saves restarts of playgrounds.
+        cases = sorted(
+            self.options.cases,
+            key=lambda it: playground_settings(self.program(it[1])),
+            reverse=True,
+        )
+        futures = [self.threads.submit(self.timed, *it) for it in cases]
         results, failed = [], 0
         for future in as_completed(futures):
             index, case, verdict, seconds = future.result()
@@ -201,7 +215,7 @@ def count_events(runner, results):
     losses = sum(it.has_loss for it in verdicts)
     survivors = sum(it.has_survived for it in verdicts)
     failures = [runner.program(case).failure for _, case, _ in results]
-    planned = failures.count("kill")
+    planned = sum(it in LOSSES for it in failures)
     print(f"{remote} ran remotely, {losses} lost a server, {survivors} survived that")
     if runner.options.only or runner.options.case is not None:
         return True
@@ -219,8 +233,15 @@ def count_events(runner, results):
     return is_enough
 
 
+def missing(case, options):
+    family = options.generator
+    if family.program(case, options).needs_isolation and not isolation.is_available():
+        return isolation.NEEDS
+    return family.missing(case, options)
+
+
 def skip_unsupported(options):
-    needs = [options.generator.missing(case, options) for _, case in options.cases]
+    needs = [missing(case, options) for _, case in options.cases]
     options.cases = [it for it, need in zip(options.cases, needs) if not need]
     for need in sorted(set(needs) - {None}):
         print(f"SKIPPED {needs.count(need)} programs: need {need}")

@@ -28,9 +28,13 @@ def describe(outcome):
     return lines
 
 
+def has_expected_status(program, native):
+    return native.status is not None and program.status in (None, native.status)
+
+
 def check_native(cluster, program, native, runs, timeout):
     """Returns a verdict on the generator, from the first native outcome and further runs."""
-    if native.status != program.status:
+    if not has_expected_status(program, native):
         problem = "hangs" if native.status is None else f"has status {native.status}"
         return Verdict(GENERATOR, [f"the native run {problem}", *describe(native)])
     for _ in range(runs - 1):
@@ -48,13 +52,15 @@ def judge_native(cluster, program, timeout, runs):
 
 def judge(cluster, program, timeout, native_runs=NATIVE_RUNS):
     native = cluster.run(program, True, timeout)
-    if native.status != program.status:
+    if not has_expected_status(program, native):
         return check_native(cluster, program, native, 1, timeout)
     outcome = cluster.run(program, False, timeout)
     verdict = Verdict(was_remote=outcome.was_remote, has_loss=outcome.has_loss)
     found = comparison.differences(program, native, outcome)
     if outcome.status is None:
         verdict.fault, verdict.details = HANG, describe(outcome)
+    elif damage := comparison.lasting_damage(program, native, outcome):
+        verdict.fault, verdict.details = DIFFERENCE, damage + describe(outcome)
     elif not found:
         verdict.has_survived = outcome.has_loss
     elif not comparison.has_reported_loss(program, native, outcome):
