@@ -9,6 +9,7 @@ mod hosts;
 pub mod journal;
 mod limits;
 mod lines;
+pub(crate) mod link_tests;
 pub(crate) mod links;
 mod map;
 mod node;

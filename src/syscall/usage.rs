@@ -35,6 +35,7 @@ const SECOND: u64 = 1_000_000_000;
 const TICK: u64 = 10_000_000;
 /// Offset of `tms_cutime`.
 const CHILDREN_TICKS: usize = 16;
+const RU_MAXRSS: u64 = 32;
 const RUSAGE_SELF: i32 = 0;
 const RUSAGE_THREAD: i32 = 1;
 const RUSAGE_CHILDREN: i32 = -1;
@@ -131,6 +132,30 @@ pub fn add_to(nr: u64, args: &[u64; 6], elsewhere: Elsewhere, answer: &mut [u8])
         nr::GETRUSAGE => add_rusage(answer, own),
         nr::CLOCK_GETTIME => add_time(answer, 1, own.total()),
         _ => add_rusage(answer, own + children),
+    }
+}
+
+/// The address of `ru_maxrss` in the answer of call `nr`, if that has one.
+pub(crate) fn peak_address(nr: u64, args: &[u64; 6]) -> Option<u64> {
+    let rusage = match nr {
+        nr::GETRUSAGE => args[1],
+        nr::WAIT4 => args[3],
+        nr::WAITID => args[4],
+        _ => return None,
+    };
+    rusage.checked_add(RU_MAXRSS)
+}
+
+/// Raises `ru_maxrss` in the answer of call `nr` to a remote peak of `kb` KiB.
+pub(crate) fn raise_peak(
+    nr: u64,
+    args: &[u64; 6],
+    kb: u64,
+    mem: &dyn GuestMemory,
+) -> Result<(), Fault> {
+    match peak_address(nr, args) {
+        Some(at) if kb > word64(&bytes(mem, at, 8)?, 0) => mem.write(at, &kb.to_le_bytes()),
+        _ => Ok(()),
     }
 }
 

@@ -33,6 +33,8 @@ pub(crate) enum FromHostExt {
     Size(Resident),
     /// What the host has read since its last such message, for any of its guests.
     Reads(Reads),
+    /// Its peak resident size on this node, in KiB.
+    PeakMemory(u64),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +87,13 @@ pub(crate) const EXPIRE_PARENT: &str = "expireparent";
 /// leased files. The result is then 0. Otherwise the job's filter lets the open fail.
 pub(crate) const DELAYS_WRITERS: &str = "delayswriters";
 
+/// What a deputy opens after `AWAY_TIME`, with the same arguments. The result is the peak resident size
+/// that those processes have had on remote nodes, in KiB.
+pub(crate) const PEAK_MEMORY: &str = "peakmemory";
+/// With `USED` and `LEGACY`, this argument of the syscall has such a size. An older warden ignores it,
+/// and an older host passes 0.
+pub(crate) const PEAK_ARGUMENT: usize = 4;
+
 /// From the warden to the host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ToHostExt {
@@ -110,6 +119,7 @@ impl Message for FromHostExt {
             FromHostExt::CheckCopies(_) => Features::WATCHES,
             FromHostExt::Size(_) => Features::SIZES,
             FromHostExt::Reads(_) => Features::READS,
+            FromHostExt::PeakMemory(_) => Features::PEAKS,
             FromHostExt::Hold => Features::HOLDS,
             FromHostExt::Traffic(_) => Features::TRAFFIC,
             FromHostExt::LeasesExpired => Features::LEASE_EXPIRY,

@@ -1,6 +1,8 @@
 //! `mosrun --summary`.
 
+use crate::support::bed::TWO_MACHINES;
 use crate::support::scripts::playground;
+use crate::support::source;
 
 #[test]
 fn the_summary_precedes_the_end_of_the_job() {
@@ -61,4 +63,70 @@ for n in range(100):
         [ $((large - small)) -gt 4500000 ] || fail "$small bytes, and $large with 5 MB of modules"
     "#;
     playground(2, script);
+}
+
+#[test]
+fn the_traffic_agrees_with_the_interface() {
+    TWO_MACHINES.expect("traffic", &["sent agrees", "received agrees"]);
+}
+
+#[test]
+fn the_time_of_the_warden_is_shown() {
+    let script = r#"
+        cd $MOSIX_ROOT
+        cat >job.py <<'END'
+import os
+def ticks():
+    """Of the tracer of this process, with the children that it has waited for."""
+    tracer = int(open("/proc/self/status").read().split("TracerPid:")[1].split()[0])
+    return tracer and sum(map(int, open(f"/proc/{tracer}/stat").read().rsplit(")")[-1].split()[11:15]))
+while (used := ticks()) < 30:
+    for _ in range(100):
+        assert os.open("/proc/self/whereami", os.O_CREAT) == 0
+print(used)
+END
+        ticks=$(mosrun --summary $(python) job.py 2>err) || fail "$(cat err)"
+        awk -v ticks=$ticks '/overhead:/ { exit !(100 * $3 >= ticks && 100 * $3 < ticks + 20) }' err &&
+            grep -q overhead: err || fail "$ticks ticks: $(cat err)"
+    "#;
+    playground(1, script);
+}
+
+#[test]
+fn peak_memory_includes_other_nodes() {
+    let script = r#"
+        for node in 0 2; do
+            found=$(mosrun ./peaks $node)
+            [ "$found" = done ] || fail "with the parent on node $node: $found"
+        done
+    "#;
+    let source = source("workers/peaks.c");
+    let build = format!("cd $MOSIX_ROOT; gcc -o peaks {}", source.display());
+    playground(3, &(build + script));
+}
+
+/// Runs the command that the manual gives.
+#[test]
+fn py_spy_shows_the_current_stack_after_a_return() {
+    let script = r#"
+        needs py-spy; cd $MOSIX_ROOT
+        cat >job.py <<'END'
+import ctypes, os, time
+ctypes.CDLL(None).prctl(0x59616D61, ctypes.c_long(-1))  # PR_SET_PTRACER_ANY
+def phase(name):
+    open(name, "w").close()
+    while os.path.exists(name):
+        time.sleep(0.05)
+def prepare(): phase("preparing")
+def solve(): phase("solving")
+prepare(); solve()
+END
+        mosrun $(python) job.py & pid=$! all=$!
+        until_ok test -e preparing; move $pid 2; rm preparing; until_ok test -e solving
+        at_node $pid 2 || fail "it is not remote"
+        command=$(grep '^MOSIX_ROOT=.*py-spy dump' $manual)
+        (unset MOSIX_ROOT; eval "$command") >stack; grep -q 'solve (' stack || fail "$(cat stack)"
+    "#;
+    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/monitoring.md");
+    playground(2, &format!("manual={manual}{script}"));
 }

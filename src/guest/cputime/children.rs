@@ -14,27 +14,47 @@ use crate::syscall::fork::{CLONE_PARENT, Fork};
 const MAX_NS: u64 = 10_000_000;
 const MAX_ZOMBIES: usize = 64;
 
+/// What one or more processes have used.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Used {
+    pub time: CpuTime,
+    /// The largest resident size of any of them, in KiB.
+    pub peak_kb: u64,
+}
+
+impl std::ops::Add for Used {
+    type Output = Used;
+
+    fn add(self, other: Used) -> Used {
+        Used {
+            time: self.time + other.time,
+            peak_kb: self.peak_kb.max(other.peak_kb),
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 struct Batch {
     /// Further children must report for themselves.
     is_closed: bool,
-    zombies: Vec<(Pid, CpuTime)>,
-    reaped: CpuTime,
+    zombies: Vec<(Pid, Used)>,
+    reaped: Used,
 }
 
 impl Batch {
-    fn accepts(&mut self, child: Pid, time: CpuTime) -> bool {
-        let accepts = !self.is_closed && time.total() < MAX_NS && self.zombies.len() < MAX_ZOMBIES;
+    fn accepts(&mut self, child: Pid, used: Used) -> bool {
+        let accepts =
+            !self.is_closed && used.time.total() < MAX_NS && self.zombies.len() < MAX_ZOMBIES;
         if accepts {
-            self.zombies.push((child, time));
+            self.zombies.push((child, used));
         }
         accepts
     }
 
     fn reap(&mut self, child: Pid) {
         let its = self.zombies.extract_if(.., |(pid, _)| *pid == child);
-        if let Some((_, time)) = its.last() {
-            self.reaped = self.reaped + time;
+        if let Some((_, used)) = its.last() {
+            self.reaped = self.reaped + used;
         }
     }
 }
@@ -72,23 +92,23 @@ impl ChildTimes {
 
     pub fn is_report_due(&self) -> bool {
         let batch = self.of_children.as_ref();
-        batch.is_some_and(|batch| lock(batch).reaped.total() >= MAX_NS)
+        batch.is_some_and(|batch| lock(batch).reaped.time.total() >= MAX_NS)
     }
 
     /// Closes the batch. Pid 0 stands for all reaped children.
-    pub fn take(&mut self) -> Vec<(Pid, CpuTime)> {
+    pub fn take(&mut self) -> Vec<(Pid, Used)> {
         let Some(batch) = self.of_children.take() else {
             return Vec::new();
         };
         let mut batch = lock(&batch);
         batch.is_closed = true;
         let mut all = std::mem::take(&mut batch.zombies);
-        all.extend((batch.reaped.total() > 0).then_some((Pid(0), batch.reaped)));
+        all.extend((batch.reaped.time.total() > 0).then_some((Pid(0), batch.reaped)));
         all
     }
 
     /// Adds an exiting process and its reaped children to the parent's batch, if that accepts them.
-    pub fn leave_with_parent(&mut self, pid: Pid, time: CpuTime) -> bool {
+    pub fn leave_with_parent(&mut self, pid: Pid, used: Used) -> bool {
         let Some(parent) = self.parent.upgrade() else {
             return false;
         };
@@ -96,9 +116,9 @@ impl ChildTimes {
         let of_children = match &own {
             Some(batch) if !batch.zombies.is_empty() => return false,
             Some(batch) => batch.reaped,
-            None => CpuTime::default(),
+            None => Used::default(),
         };
-        self.is_left_with_parent = lock(&parent).accepts(pid, time + of_children);
+        self.is_left_with_parent = lock(&parent).accepts(pid, used + of_children);
         if let Some(batch) = &mut own {
             batch.is_closed = self.is_left_with_parent;
         }
@@ -117,7 +137,10 @@ mod tests {
     #[test]
     fn batches_are_bounded_and_count_each_child_once() {
         let mut batch = Batch::default();
-        let ns = |total| CpuTime::new(total, 1);
+        let ns = |total| Used {
+            time: CpuTime::new(total, 1),
+            peak_kb: total,
+        };
         assert!(
             batch.accepts(Pid(7), ns(1))
                 && batch.accepts(Pid(8), ns(2))

@@ -5,10 +5,11 @@
 //! The warden has every figure before another process can ask for it.
 //!
 //! A child starts from zero, and may leave its total with its parent. Exec keeps the counters and
-//! drops the cache. The total migrates in the image.
+//! drops the cache. The total migrates in the image. The peak resident size is reported with the time.
 
 mod cache;
 mod children;
+mod peak;
 mod query;
 mod system_time;
 
@@ -17,7 +18,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use crate::guest::cputime::cache::TimeCache;
-use crate::guest::cputime::children::ChildTimes;
+use crate::guest::cputime::children::{ChildTimes, Used};
+use crate::guest::cputime::peak::Peak;
 use crate::guest::cputime::system_time::{Reading, SystemTime};
 use crate::guest::task::{Current, Task};
 use crate::sys::cpu_time::CpuTime;
@@ -39,6 +41,7 @@ pub struct CpuAccount {
     pid: Pid,
     clock: CpuClock,
     system: SystemTime,
+    peak: Peak,
     earlier_ns: u64,
     reported_ns: u64,
     report_at: Instant,
@@ -54,6 +57,7 @@ impl CpuAccount {
         CpuAccount {
             pid: task.pid(),
             system: SystemTime::default(),
+            peak: Peak::default(),
             clock: CpuClock::new(task.pid().0),
             earlier_ns: task.image().journey.cpu_away_ns,
             reported_ns: 0,
@@ -82,7 +86,9 @@ impl CpuAccount {
     }
 
     pub fn on_exec(&mut self, task: &Task) -> CpuAccount {
+        self.peak.sample(self.pid);
         CpuAccount {
+            peak: self.peak,
             reported_ns: self.reported_ns,
             report_at: self.report_at,
             system: std::mem::take(&mut self.system),
@@ -163,6 +169,7 @@ impl CpuAccount {
         if ns > self.reported_ns {
             self.reported_ns = ns;
             task.control().send(&FromHost::Cpu { pid, ns });
+            self.peak.report(self.pid, task);
         }
     }
 
@@ -181,11 +188,15 @@ impl CpuAccount {
     /// host.
     pub fn report_final(&mut self, current: &mut Current) -> io::Result<()> {
         self.report_system_time(current)?;
-        if current.control().was_expected() {
+        let was_expected = current.control().was_expected();
+        if was_expected && self.peak.report(self.pid, current) {
             self.report(current);
         } else {
             self.reported_ns = self.remote_ns();
-            current.deputy().ask_warden(USED, 0, self.reported_ns)?;
+            let peak = self.peak.sample(self.pid);
+            current
+                .deputy()
+                .ask_warden_with_peak(USED, 0, self.reported_ns, peak)?;
         }
         current.collect_signals()
     }
@@ -221,6 +232,7 @@ impl CpuAccount {
             .reduce(TcpCounters::plus);
         task.control()
             .try_send(&FromHostExt::Traffic(traffic.unwrap_or_default()));
+        self.peak.report(self.pid, task);
         task.control().send(&FromHost::Left {
             pid,
             cpu_ns,
@@ -247,10 +259,11 @@ impl CpuAccount {
     }
 
     pub fn report_children(&mut self, current: &mut Current) -> io::Result<()> {
-        for (child, time) in self.children.take() {
+        for (child, Used { time, peak_kb }) in self.children.take() {
+            let value = child.arg() << LEGACY_BITS | time.total();
             current
                 .deputy()
-                .ask_warden(LEGACY, 0, child.arg() << LEGACY_BITS | time.total())?;
+                .ask_warden_with_peak(LEGACY, 0, value, peak_kb)?;
             let account = match child {
                 Pid(0) => Account::Children,
                 Pid(pid) => Account::Child(pid),
@@ -265,7 +278,8 @@ impl CpuAccount {
         if self.reported_ns > 0 || !task.control().is_unannounced() {
             return false;
         }
-        let time = self.sample();
-        self.children.leave_with_parent(task.home_pid(), time)
+        let (time, peak_kb) = (self.sample(), self.peak.sample(self.pid));
+        self.children
+            .leave_with_parent(task.home_pid(), Used { time, peak_kb })
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Instant;
 
-use super::system_time;
+use super::{peak, system_time};
 use crate::guest::cputime::CpuAccount;
 use crate::guest::cputime::cache::{CachedTime, TimeQuery};
 use crate::guest::cputime::system_time::Reading;
@@ -60,6 +60,10 @@ impl CpuAccount {
             .memory()
             .write(query.output(&call.args).0, &entry.bytes)
             .ok()?;
+        if call.nr == abi::SYS_GETRUSAGE && whose != Whose::Children {
+            let peak = self.peak.cached(self.pid);
+            usage::raise_peak(call.nr, &call.args, peak, &current.memory()).ok()?;
+        }
         Some(entry.result())
     }
 
@@ -79,7 +83,8 @@ impl CpuAccount {
             return Ok(());
         };
         let (memory, fetched_at) = (current.memory(), Instant::now());
-        let own = match (whose, usage::waited_child(nr, &args, result, &memory)) {
+        let child = usage::waited_child(nr, &args, result, &memory);
+        let own = match (whose, child) {
             (Whose::Of(pid), _) => CpuTime::new(ask_warden(current, OF_PROCESS, Pid(pid))?, 0),
             (Whose::Waited, Some(child)) => {
                 let total = ask_warden(current, OF_CHILD, Pid(child))?;
@@ -95,6 +100,11 @@ impl CpuAccount {
             Whose::Children | Whose::Family => self.children_time(current)?,
             _ => CpuTime::default(),
         };
+        if usage::peak_address(nr, &args).is_some() && (own + children).total() > 0 {
+            let peak = self.fetch_peak(current, whose, child.map(Pid))?;
+            // The cache keeps this result. The program may have unmapped its buffer.
+            let _ = usage::raise_peak(nr, &args, peak, &memory);
+        }
         if let Some(query) = TimeQuery::of(nr, &args, current.thread().home_tid(), whose)
             && let (address, len) = query.output(&args)
             && let Ok(bytes) = memory.read_vec(address, len)
@@ -115,6 +125,25 @@ impl CpuAccount {
         // This fails only if the program has unmapped its buffer meanwhile.
         let _ = usage::add(nr, &args, Elsewhere { own, children }, &memory);
         current.collect_signals()
+    }
+
+    /// The peak resident size on remote nodes, in KiB. The query for the time has awaited all reports.
+    fn fetch_peak(
+        &mut self,
+        current: &mut Current,
+        whose: Whose,
+        child: Option<Pid>,
+    ) -> io::Result<u64> {
+        match (whose, child) {
+            (Whose::Waited, Some(child)) => peak::ask(current, OF_CHILD, child),
+            (Whose::Children, _) => peak::ask(current, OF_CHILDREN, Pid(0)),
+            _ => {
+                if self.earlier_ns > 0 {
+                    self.peak.fetch_earlier(current, OF_PROCESS)?;
+                }
+                Ok(self.peak.cached(self.pid))
+            }
+        }
     }
 
     /// The remote time of the process or one thread, and of the children, for the text of a `stat`

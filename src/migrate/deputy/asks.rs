@@ -9,15 +9,28 @@ use crate::image::format::calls::Calls;
 use crate::sys::abi;
 use crate::wire::channel::{self, Request};
 use crate::wire::ctl::{ADDRESS_OF, HAS_ALONE, UNLOCKED};
+use crate::wire::ctl_ext::PEAK_ARGUMENT;
 
 impl Deputy {
     /// Asks the warden by an open of the program interface, in `mode` (0 to 2), about what the third argument says. Gives the value,
     /// which is negative where there is no warden.
     pub fn ask_warden(&mut self, name: &str, mode: u64, about: u64) -> io::Result<i64> {
+        self.ask_warden_with_peak(name, mode, about, 0)
+    }
+
+    /// The same, with a value for [`PEAK_ARGUMENT`].
+    pub(crate) fn ask_warden_with_peak(
+        &mut self,
+        name: &str,
+        mode: u64,
+        about: u64,
+        peak_kb: u64,
+    ) -> io::Result<i64> {
         let path = format!("/proc/self/{name}\0");
         // Values are given with it, as programs do.
         let flags = if mode == 0 { 0 } else { mode | abi::O_CREAT };
-        let args = [0, flags, about, 0, 0, 0];
+        let mut args = [0, flags, about, 0, 0, 0];
+        args[PEAK_ARGUMENT] = peak_kb;
         loop {
             let value = self.try_call_with(abi::SYS_OPEN, args, 0, path.as_bytes())?;
             // A caught signal, which the program gets later.

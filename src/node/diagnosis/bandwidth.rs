@@ -8,7 +8,8 @@ use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::time::{Duration, Instant};
 
-use crate::config::Paths;
+use crate::config::{Paths, link_tests};
+use crate::sys::tcp_counters::TcpCounters;
 use crate::sys::unix;
 use crate::wire::client::Client;
 use crate::wire::diagnosis::Diagnosis;
@@ -50,9 +51,24 @@ fn network_bytes() -> u64 {
 /// Blocks, and must not be called on mosd's main thread.
 pub(crate) fn measure(paths: &Paths, node: Ipv4Addr, round_trip_s: f64) -> io::Result<Bandwidth> {
     let mut stream = Client::connect(paths)?.connect_node(node)?;
-    prepare(&stream)?;
-    write_frame(&mut stream, &Opening::Diagnose)?;
-    let _: Diagnosis = read_frame(&mut stream, LIMIT)?;
+    let result = send_bursts(&mut stream, round_trip_s);
+    record_traffic(paths, &stream);
+    result
+}
+
+/// Call when a test has ended.
+pub(super) fn record_traffic(paths: &Paths, stream: &TcpStream) {
+    // A diagnosis alone is smaller.
+    let traffic = TcpCounters::of(stream).filter(|it| it.sent.max(it.received) >= BLOCK as u64);
+    if let Some(Err(error)) = traffic.map(|it| link_tests::add(paths, it)) {
+        log::debug!("cannot record the traffic of a bandwidth test: {error}");
+    }
+}
+
+fn send_bursts(stream: &mut TcpStream, round_trip_s: f64) -> io::Result<Bandwidth> {
+    prepare(stream)?;
+    write_frame(stream, &Opening::Diagnose)?;
+    let _: Diagnosis = read_frame(stream, LIMIT)?;
     let mut block = vec![0; BLOCK];
     unix::random(&mut block);
     let (mut rate, mut is_lower_bound) = (0.0, false);

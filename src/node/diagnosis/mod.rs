@@ -49,6 +49,7 @@ impl Diagnoses {
                 log::debug!("cannot send the result of the configuration check: {error}");
             }
             let _ = bandwidth::acknowledge(&mut stream);
+            bandwidth::record_traffic(&paths, &stream);
             drop(running);
         });
         thread.map(drop)

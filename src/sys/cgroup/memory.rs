@@ -31,6 +31,17 @@ impl Cgroups {
     pub(crate) fn memory_after_writeback(&self) -> MemoryBudget {
         budget(&self.ancestors("memory"), LIMITS, Dirty::Free)
     }
+
+    /// How many processes an OOM killer has ended in the innermost memory cgroup, or on the machine if
+    /// there is none.
+    pub(crate) fn oom_kills(&self) -> Option<u64> {
+        let count = |cgroup: &Cgroup| match cgroup.version {
+            Version::V1 => field(&cgroup.text("memory.oom_control"), "oom_kill"),
+            Version::V2 => field(&cgroup.text("memory.events"), "oom_kill"),
+        };
+        (self.ancestors("memory").iter().find_map(count))
+            .or_else(|| field(&std::fs::read_to_string("/proc/vmstat").ok()?, "oom_kill"))
+    }
 }
 
 /// What the dirty page cache counts as.

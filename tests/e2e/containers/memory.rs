@@ -276,3 +276,17 @@ fn the_summary_shows_peak_memory_and_names_a_shortage() {
         ends $!; grep -q 'obstacle:.*lacked the memory' errors || fail "$(cat errors)"
     "#);
 }
+
+#[test]
+fn the_summary_names_an_oom_kill_at_home() {
+    run(r#"
+        limit_home 64
+        echo 'data = b"x" * (200 << 20)' >fill.py
+        for command in "exec $python fill.py" "$python fill.py; exit 1"; do
+            small mosrun --summary sh -c "$command" 2>errors &
+            ends $!; grep -q 'obstacle: this node ran out of memory' errors || fail "$(cat errors)"
+        done
+        small mosrun --summary sh -c 'kill -9 $$' 2>errors &
+        ends $!; grep -q 'obstacle: the job was too short' errors || fail "$(cat errors)"
+    "#);
+}

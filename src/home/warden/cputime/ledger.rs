@@ -12,6 +12,7 @@ const MAX_REAPED: usize = 64;
 
 /// About 36 years. Values from hosts are not trusted.
 const MAX_NS: u64 = 1 << 60;
+const MAX_KB: u64 = 1 << 47;
 
 /// A process that has been remote, or an ancestor of one.
 #[derive(Debug)]
@@ -30,7 +31,11 @@ pub struct Account {
     pub parent_child_faults: u64,
     /// The time of each thread that existed at the last return.
     threads: Vec<(Pid, u64)>,
-    reaped: VecDeque<(Pid, CpuTime)>,
+    /// The peak resident sizes on remote nodes, in KiB.
+    own_peak: u64,
+    children_peak: u64,
+    /// With their time and peak.
+    reaped: VecDeque<(Pid, CpuTime, u64)>,
     system: SystemTimes,
 }
 
@@ -53,6 +58,8 @@ impl Default for Account {
             exited: false,
             parent_child_faults: 0,
             threads: Vec::new(),
+            own_peak: 0,
+            children_peak: 0,
             reaped: VecDeque::new(),
             system: SystemTimes::default(),
         }
@@ -60,8 +67,11 @@ impl Default for Account {
 }
 
 impl Account {
-    fn with_children(&self) -> CpuTime {
-        CpuTime::new(self.own, self.system.own) + CpuTime::new(self.children, self.system.children)
+    /// The time and the peak.
+    fn with_children(&self) -> (CpuTime, u64) {
+        let children = CpuTime::new(self.children, self.system.children);
+        let peak = self.own_peak.max(self.children_peak);
+        (CpuTime::new(self.own, self.system.own) + children, peak)
     }
 }
 
@@ -105,6 +115,20 @@ impl Ledger {
         if let Some(account) = self.accounts.get_mut(&pid) {
             account.children = account.children.saturating_add(ns).min(MAX_NS);
         }
+    }
+
+    /// Records peak resident sizes in KiB: of `pid`, and of the children that it has reaped.
+    pub(crate) fn record_peaks(&mut self, pid: Pid, own: u64, children: u64) {
+        if let Some(account) = self.accounts.get_mut(&pid) {
+            account.own_peak = account.own_peak.max(own.min(MAX_KB));
+            account.children_peak = account.children_peak.max(children.min(MAX_KB));
+        }
+    }
+
+    /// The peaks of `pid`, and of the children that it has reaped.
+    pub(crate) fn peaks(&self, pid: Pid) -> (u64, u64) {
+        self.get(pid)
+            .map_or((0, 0), |it| (it.own_peak, it.children_peak))
     }
 
     /// Records the totals of the current threads of `pid`.
@@ -153,7 +177,7 @@ impl Ledger {
     pub fn system(&self, pid: Pid, of: system_time::Account) -> u64 {
         use system_time::Account::{Child, Children, Process, Thread};
         match (of, self.get(pid).map(|account| &account.system)) {
-            (Child(child), _) => self.child_time(pid, Pid(child)).system,
+            (Child(child), _) => self.child_usage(pid, Pid(child)).0.system,
             (Process, Some(system)) => system.own,
             (Children, Some(system)) => system.children,
             (Thread(tid), Some(system)) => system.threads.get(&Pid(tid)).copied().unwrap_or(0),
@@ -197,10 +221,11 @@ impl Ledger {
     pub fn of_child(&self, parent: impl Into<Pid>, child: impl Into<Pid>) -> u64 {
         let parent = parent.into();
         let child = child.into();
-        self.child_time(parent, child).total()
+        self.child_usage(parent, child).0.total()
     }
 
-    fn child_time(&self, parent: Pid, child: Pid) -> CpuTime {
+    /// The same with its peak.
+    pub(crate) fn child_usage(&self, parent: Pid, child: Pid) -> (CpuTime, u64) {
         if let Some(account) = self.accounts.get(&child)
             && account.parent == parent
         {
@@ -213,8 +238,8 @@ impl Ledger {
         reaped
             .into_iter()
             .flatten()
-            .find(|(pid, _)| *pid == child)
-            .map_or(CpuTime::default(), |(_, time)| *time)
+            .find(|(pid, ..)| *pid == child)
+            .map_or(Default::default(), |(_, time, peak)| (*time, *peak))
     }
 
     pub fn children_of<P: Into<Pid> + From<Pid>>(
@@ -277,13 +302,14 @@ impl Ledger {
         let Some(closed) = self.accounts.remove(&pid) else {
             return;
         };
-        let time = closed.with_children();
+        let (time, peak) = closed.with_children();
         if let Some(parent) = self.accounts.get_mut(&closed.parent)
             && waited_for
         {
             parent.children = (parent.children + time.total()).min(MAX_NS);
             parent.system.children = (parent.system.children + time.system).min(MAX_NS);
-            parent.reaped.push_back((pid, time));
+            parent.children_peak = parent.children_peak.max(peak);
+            parent.reaped.push_back((pid, time, peak));
             if parent.reaped.len() > MAX_REAPED {
                 parent.reaped.pop_front();
             }

@@ -3,7 +3,7 @@
 //! The home kernel does not count that time, so it is added to the results of syscalls. A process
 //! has an account if it or a descendant has been remote. A child starts at zero, and its total
 //! passes to the parent that reaps it. Exec keeps the account. After a migration, queries wait up to
-//! [`FINAL_REPORT_TIMEOUT`] for the last host's report.
+//! [`FINAL_REPORT_TIMEOUT`] for the last host's report. Peak resident sizes take the same path.
 
 pub mod ledger;
 mod query;
@@ -80,6 +80,11 @@ impl CpuTimes {
     pub fn record_threads(&mut self, pid: Pid, threads: Vec<(i32, u64)>) {
         let threads = threads.into_iter().map(|(tid, ns)| (Pid(tid), ns));
         self.ledger.record_threads(pid, threads.collect());
+    }
+
+    /// Call after the time of the same report. The sizes are in KiB.
+    pub(crate) fn record_peaks(&mut self, pid: Pid, own: u64, children: u64) {
+        self.ledger.record_peaks(pid, own, children);
     }
 
     /// The account stays until the process has been reaped.

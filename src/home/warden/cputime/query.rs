@@ -119,6 +119,16 @@ impl CpuTimes {
         Elsewhere { own, children }
     }
 
+    /// The peak resident size on remote nodes, in KiB.
+    pub(crate) fn remote_peak(&self, Query { pid, whose, child }: Query) -> u64 {
+        match (whose, child) {
+            (Whose::Waited, Some(child)) => self.ledger.child_usage(pid, child).1,
+            (Whose::Waited, None) => 0,
+            (Whose::Children, _) => self.ledger.peaks(pid).1,
+            _ => self.ledger.peaks(pid).0,
+        }
+    }
+
     /// The reply to a host, in nanoseconds.
     pub fn answer(&self, query: Query) -> Response {
         let time = self.remote_time(query);

@@ -147,6 +147,7 @@ impl CpuTimes {
         let memory = ProcessMemory(call.pid);
         // The buffer may be gone.
         let _ = usage::add(call.nr as u64, &call.args, self.remote_time(query), &memory);
+        let _ = usage::raise_peak(call.nr as u64, &call.args, self.remote_peak(query), &memory);
         self.detach(Pid(call.pid), 0);
     }
 

@@ -225,6 +225,11 @@ impl Warden {
                 Incoming::Extension(FromHostExt::Size(size)) => {
                     self.summarize(|it| it.on_size(host, size))
                 }
+                Incoming::Extension(FromHostExt::PeakMemory(kb)) => {
+                    if let Some(host) = self.hosts.get(host) {
+                        self.cpu_times.record_peaks(host.pid(), kb, 0);
+                    }
+                }
                 Incoming::Extension(FromHostExt::LeasesExpired) => self.on_leases_expired(host),
                 Incoming::Extension(FromHostExt::CheckCopies(guard)) => {
                     self.check_copies(host, guard);

@@ -27,7 +27,7 @@ use crate::sys::sharers::is_sole_owner;
 use crate::sys::{abi, locks, mem, optional, procfs, stub, tracked, unix};
 use crate::syscall::{GROWING, strict, table};
 use crate::wire::control::{After, Target, ToMosd};
-use crate::wire::ctl_ext::EXPIRE_PARENT;
+use crate::wire::ctl_ext::{EXPIRE_PARENT, PEAK_ARGUMENT, PEAK_MEMORY};
 use crate::wire::mail::Plug;
 use crate::wire::system_time::Account;
 use crate::wire::{ctl, tasks};
@@ -295,7 +295,13 @@ impl Warden {
             }
             ctl::USED => {
                 self.record_cpu_time(pid, value, Reporter::Deputy(pid, call));
+                self.cpu_times
+                    .record_peaks(pid, call.args[PEAK_ARGUMENT], 0);
                 returns(0)
+            }
+            PEAK_MEMORY => {
+                let asked = HostQuery::new(*call, pid, mode, Pid::from_arg(value));
+                returns(self.cpu_times.remote_peak(asked.query) as i64)
             }
             ctl::LEGACY => self.on_child_time(call, pid, value),
             ctl::ADDRESS_OF => returns(u32::from(nodes::address(node))),
@@ -392,9 +398,13 @@ impl Warden {
         let ns = value % (1 << ctl::LEGACY_BITS);
         if child == Pid(0) && ns > 0 {
             self.accounting().add_children(parent, ns);
+            self.cpu_times
+                .record_peaks(parent, 0, call.args[PEAK_ARGUMENT]);
             self.attribute_time(parent, ns, Reporter::Deputy(parent, call));
         } else if procfs::stat(child.0).is_ok_and(|stat| stat.ppid == parent.0) {
             self.record_cpu_time(child, ns, Reporter::Deputy(parent, call));
+            self.cpu_times
+                .record_peaks(child, call.args[PEAK_ARGUMENT], 0);
         }
         returns(self.placement.is_enabled())
     }

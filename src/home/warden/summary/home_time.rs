@@ -15,6 +15,8 @@ pub struct Reading {
     start_time: u64,
     pub parent: Pid,
     pub is_runnable: bool,
+    /// It is a zombie, and died of `SIGKILL`.
+    pub is_killed: bool,
     pub threads: u32,
     pub own_ns: u64,
     /// Of the children that it has waited for.
@@ -29,10 +31,15 @@ impl Reading {
             start_time: stat.start_time,
             parent: Pid(stat.ppid),
             is_runnable: stat.state == b'R',
+            is_killed: stat.is_over() && stat.exit_status == libc::SIGKILL,
             threads: stat.threads,
             own_ns: tracked::cpu_ns(pid)?,
             waited_ns: stat.child_utime_ns + stat.child_stime_ns,
         })
+    }
+
+    pub fn total_ns(&self) -> u64 {
+        self.own_ns + self.waited_ns
     }
 }
 
@@ -69,8 +76,15 @@ impl HomeTime {
         }
     }
 
-    /// Takes the readings of all processes.
-    pub fn update(&mut self, readings: &[Reading]) {
+    /// Takes the readings of all processes. Returns whether one has exited.
+    pub fn update(&mut self, readings: &[Reading]) -> bool {
+        let waited = |it: &HomeTime| {
+            it.accounts
+                .values()
+                .map(|it| it.last.waited_ns)
+                .sum::<u64>()
+        };
+        let waited_before = waited(self);
         let mut gone = std::mem::take(&mut self.accounts);
         for &last in readings {
             let is_same = gone
@@ -89,6 +103,7 @@ impl HomeTime {
                 None => self.orphans_ns += account.total_ns(),
             }
         }
+        !gone.is_empty() || waited(self) > waited_before
     }
 
     pub fn total(&self) -> Duration {
@@ -108,6 +123,7 @@ mod tests {
             start_time: 0,
             parent,
             is_runnable: false,
+            is_killed: false,
             threads: 1,
             own_ns,
             waited_ns,

@@ -11,7 +11,10 @@ const SIGNIFICANT: f64 = 0.25;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Shortage {
+    /// Processes could not return.
     Home,
+    /// The OOM killer has ended a process.
+    KilledAtHome,
     Server,
 }
 
@@ -23,6 +26,9 @@ pub struct MemoryUse {
     is_waiting: bool,
     waited_seconds: f64,
     fatal: Option<Shortage>,
+    /// The last count of OOM kills at home, and for how many samples its increase may find a victim.
+    oom_kills: Option<u64>,
+    suspicion: u8,
 }
 
 impl MemoryUse {
@@ -56,6 +62,20 @@ impl MemoryUse {
         self.fatal = Some(shortage);
     }
 
+    /// Users cannot read the names of the OOM killer's victims. A kill therefore counts if it was in
+    /// the job's cgroup, and one of the job's processes has ended by the next sample.
+    pub fn on_oom_count(&mut self, count: Option<u64>, has_victim: bool) {
+        if self.oom_kills.is_some() && count > self.oom_kills {
+            self.suspicion = 2;
+        }
+        self.oom_kills = count.or(self.oom_kills);
+        if self.suspicion > 0 && has_victim {
+            // A server's report is more precise, and a server can be in the same cgroup.
+            self.fatal.get_or_insert(Shortage::KilledAtHome);
+        }
+        self.suspicion = self.suspicion.saturating_sub(1);
+    }
+
     fn raise(&mut self, node: Ipv4Addr, bytes: u64) {
         let peak = self.peaks.entry(node).or_default();
         *peak = bytes.max(*peak);
@@ -68,5 +88,27 @@ impl MemoryUse {
     pub fn shortage(&self, elapsed_seconds: f64) -> Option<Shortage> {
         let has_waited = self.waited_seconds > SIGNIFICANT * elapsed_seconds;
         self.fatal.or(has_waited.then_some(Shortage::Home))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_oom_kill_counts_only_if_a_process_ends_with_it() {
+        let shortage = |samples: &[(u64, bool)]| {
+            let mut memory = MemoryUse::default();
+            (samples.iter()).for_each(|it| memory.on_oom_count(Some(it.0), it.1));
+            memory.shortage(1.0)
+        };
+        let killed = Some(Shortage::KilledAtHome);
+        assert_eq!(shortage(&[(3, false), (4, true)]), killed);
+        assert_eq!(shortage(&[(3, false), (4, false), (4, true)]), killed);
+        assert_eq!(shortage(&[(3, true), (3, true)]), None);
+        assert_eq!(
+            shortage(&[(3, true), (4, false), (4, false), (4, true)]),
+            None
+        );
     }
 }

@@ -9,6 +9,7 @@ mod hook;
 mod memory;
 mod meters;
 mod obstacle;
+mod overhead;
 mod protection;
 mod report;
 mod traffic;
@@ -26,6 +27,7 @@ use self::memory::MemoryUse;
 pub use self::memory::Shortage;
 use self::meters::Meters;
 use self::obstacle::{Facts, Kind};
+use self::overhead::OverheadMeter;
 use self::protection::ProtectionTotals;
 use self::report::{NodeTime, Report, rounded};
 use self::traffic::Traffic;
@@ -35,6 +37,7 @@ use crate::home::summary::{Format, Request};
 use crate::home::warden::link::{HostId, nodes};
 use crate::home::warden::migration::{Movers, admission};
 use crate::home::warden::tree::{Process, Tree};
+use crate::sys::cgroup::Cgroups;
 use crate::sys::ids::Pid;
 use crate::sys::ptrace::exit_trap;
 use crate::sys::tcp_counters::TcpCounters;
@@ -71,6 +74,8 @@ pub struct Summary {
     host_nodes: HashMap<HostId, Ipv4Addr>,
     pub meters: Meters,
     pub memory: MemoryUse,
+    cgroups: Cgroups,
+    overhead: OverheadMeter,
     slurm_cpus: Option<u32>,
     unused: Unused,
     /// The counters of the channels at the last sample.
@@ -95,6 +100,8 @@ impl Summary {
         let request: Request =
             ron::from_str(&String::from_utf8_lossy(&text)).map_err(io::Error::other)?;
         let now = Instant::now();
+        let (cgroups, mut memory) = (Cgroups::of(root.0), MemoryUse::default());
+        memory.on_oom_count(cgroups.oom_kills(), false);
         Ok(Summary {
             request,
             root,
@@ -108,7 +115,9 @@ impl Summary {
             remote_time: BTreeMap::new(),
             host_nodes: HashMap::new(),
             meters: Meters::default(),
-            memory: MemoryUse::default(),
+            memory,
+            cgroups,
+            overhead: OverheadMeter::new(),
             slurm_cpus: hook::slurm_cpus(root),
             unused: Unused::default(),
             last_traffic: TcpCounters::default(),
@@ -116,7 +125,7 @@ impl Summary {
             has_hook: false,
             hook_disabled_by: None,
             samples: 0,
-            traffic: Traffic::default(),
+            traffic: Traffic::new(),
             protection: ProtectionTotals::default(),
             migrations: 0,
             notes: Vec::new(),
@@ -242,7 +251,10 @@ impl Summary {
             .into_iter()
             .chain(order.into_iter().map(|it| it.1));
         let readings = Vec::from_iter(pids.filter_map(Reading::of));
-        self.home_time.update(&readings);
+        let has_exit = self.home_time.update(&readings);
+        let has_victim = has_exit || readings.iter().any(|it| it.is_killed);
+        self.memory
+            .on_oom_count(self.cgroups.oom_kills(), has_victim);
         readings
     }
 
@@ -318,7 +330,8 @@ impl Summary {
             |(node, seconds)| NodeTime::new(node, node == home, seconds, peaks.get(&node).copied());
         let mut nodes = Vec::from_iter(times.into_iter().map(entry));
         nodes.sort_by_key(|it| !it.home);
-        let traffic = self.traffic.total();
+        let link_tests = self.traffic.of_link_tests();
+        let traffic = self.traffic.total().plus(link_tests);
         log::debug!(
             "unused CPU seconds: {:.1?}",
             self.unused.by_cause(facts.cpus)
@@ -329,6 +342,8 @@ impl Summary {
             average_cpus: rounded(facts.average_cpus()),
             available_cpus: facts.cpus.total(),
             nodes,
+            overhead: self.overhead.read(),
+            link_test_bytes: link_tests.sent + link_tests.received,
             migrations: self.migrations,
             bytes_sent: traffic.sent,
             bytes_received: traffic.received,

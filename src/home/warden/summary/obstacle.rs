@@ -161,6 +161,10 @@ fn lack_of_memory(shortage: Shortage) -> Obstacle {
             "processes had to return home, which lacked the memory for them",
             "give this node more memory, or avoid the cause of the returns (mosps -w)",
         ),
+        Shortage::KilledAtHome => (
+            "this node ran out of memory, and the kernel's OOM killer ended a process",
+            "give the job more memory on this node, or keep less data in its parent process",
+        ),
         Shortage::Server => (
             "a server ran out of memory",
             "declare the memory of a worker with -m, or use fewer workers",

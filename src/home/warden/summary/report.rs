@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use serde::Serialize;
 
 use super::obstacle::Obstacle;
+use super::overhead::Overhead;
 use super::protection::ProtectionReport;
 
 /// The text gives one total for any further nodes.
@@ -28,6 +29,11 @@ pub struct Report {
     pub obstacle: Option<Obstacle>,
     pub notes: Vec<String>,
     pub repeated_tasks: u64,
+    #[serde(skip)]
+    pub overhead: Overhead,
+    /// The part of the traffic with which mosd has measured links.
+    #[serde(skip)]
+    pub link_test_bytes: u64,
 }
 
 #[derive(Serialize)]
@@ -102,6 +108,11 @@ impl fmt::Display for Report {
             "CPU time:",
             &format!("{:.2} s ({})", self.cpu_seconds, parts.join(", ")),
         )?;
+        let (job, daemons) = (self.overhead.job_seconds, self.overhead.daemon_seconds);
+        line(
+            "overhead:",
+            &format!("{job:.2} s of CPU time in mos at home, and {daemons:.2} s in its daemons"),
+        )?;
         if let Some(text) = self.describe_memory() {
             line("memory:", &text)?;
         }
@@ -111,6 +122,13 @@ impl fmt::Display for Report {
             "network:",
             &format!("{sent:.1} MB sent, {received:.1} MB received, {count} migration{plural}"),
         )?;
+        if self.link_test_bytes > 0 {
+            let size = self.link_test_bytes as f64 / 1e6;
+            line(
+                "probes:",
+                &format!("{size:.1} MB of that traffic measured the links"),
+            )?;
+        }
         if self.bytes_read_directly >= MIN_DIRECT {
             let size = self.bytes_read_directly as f64 / 1e6;
             line(

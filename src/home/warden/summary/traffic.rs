@@ -2,11 +2,13 @@
 //!
 //! The connection of a mover is kept until the mover exits. A channel must close with its deputy,
 //! so it is sampled, and its host reports the final values. Hosts also report their traffic with
-//! `mos-software`, and what they have read directly.
+//! `mos-software`, and what they have read directly. mosd records its bandwidth tests, which it makes
+//! in order to place large processes.
 
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 
+use crate::config::{Paths, link_tests};
 use crate::home::mover::inject::stubs;
 use crate::home::warden::migration::MoverId;
 use crate::home::warden::tree::Tree;
@@ -28,6 +30,7 @@ pub struct Traffic {
     /// The control connections of all hosts so far. Set at the end.
     pub of_hosts: TcpCounters,
     direct_bytes: u64,
+    earlier_link_tests: TcpCounters,
     movers: HashMap<MoverId, OwnedFd>,
     /// By inode: the last reading, and the number of samples since then.
     channels: HashMap<u64, (TcpCounters, u32)>,
@@ -36,6 +39,18 @@ pub struct Traffic {
 }
 
 impl Traffic {
+    pub fn new() -> Traffic {
+        Traffic {
+            earlier_link_tests: link_tests::totals(&Paths::from_env()),
+            ..Traffic::default()
+        }
+    }
+
+    /// mosd's bandwidth tests during the job. They are not part of [`Traffic::total`].
+    pub fn of_link_tests(&self) -> TcpCounters {
+        link_tests::totals(&Paths::from_env()).since(self.earlier_link_tests)
+    }
+
     /// Keeps the connection of a mover, if it is among `fds`.
     pub fn watch(&mut self, mover: MoverId, fds: impl IntoIterator<Item = OwnedFd>) {
         let connection = fds.into_iter().find(|it| TcpCounters::of(it).is_some());
