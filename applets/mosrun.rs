@@ -5,6 +5,7 @@ mod help;
 mod instead;
 mod job;
 mod queueing;
+mod report;
 #[cfg(test)]
 mod tests;
 mod wanted;
@@ -74,7 +75,7 @@ fn start(name: &str, command: Command, batch: BatchOptions, args: &[OsString]) -
         job.batch.finish(&mut wanted)?;
         job.queued.check(&wanted, job.batch.is_native())?;
         let is_checkpoint = matches!(wanted, Wanted::Restart(..) | Wanted::Inspect(..));
-        let option = (job.workers.map(|_| "--workers")).or(job.summary.map(|_| "--summary"));
+        let option = (job.workers.map(|_| "--workers")).or(job.record_option());
         if let Some(option) = option.filter(|_| is_checkpoint || job.is_batch_job()) {
             return mistake(format!(
                 "{option} cannot be used with -R, -I or a batch job"
@@ -243,6 +244,9 @@ fn parse(mut options: Options, job: &mut JobOptions, args: &[OsString]) -> Resul
             }
             _ if bytes == b"--summary" || bytes.starts_with(b"--summary=") => {
                 (job.summary, rest) = (Some(summary(&word.to_string_lossy())?), after);
+            }
+            _ if bytes == b"--report" || bytes.starts_with(b"--report=") => {
+                (job.report, rest) = report::parse(word, after).map(|it| (Some(it.0), it.1))?;
             }
             [b'-', b'-', ..] => rest = job.queued.parse_long(word, after)?,
             [b'-', first, ..] if first.is_ascii_digit() => {

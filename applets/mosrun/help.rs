@@ -43,7 +43,7 @@ fn long(name: &'static str, help: &'static str) -> Arg {
         .help(help)
 }
 
-fn parallel_jobs() -> [Arg; 3] {
+fn parallel_jobs() -> [Arg; 4] {
     [
         Arg::new("workers")
             .long("workers")
@@ -57,6 +57,10 @@ fn parallel_jobs() -> [Arg; 3] {
             .num_args(0..=1)
             .require_equals(true)
             .help("When the job ends, report its use of the cluster and the main obstacle"),
+        Arg::new("report")
+            .long("report")
+            .value_name("FILE")
+            .help("Write the summary and a timeline of the job to FILE.html or FILE.json"),
         long(
             "local-counts",
             "Under --workers, let os.cpu_count() and the like count only this node",

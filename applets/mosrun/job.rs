@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 
 use crate::batch::cluster;
 use crate::config::Paths;
@@ -16,6 +17,7 @@ use crate::wire::queue::{Allowed, Ticket};
 
 use super::batch::{BatchOptions, Failure, Start, connect, exclude, not_started};
 use super::queueing::{Placement, QueueOptions, Retries};
+use super::report;
 use crate::applets::common::leave_wrapper;
 use crate::applets::workers::{self, Workers, tool};
 use crate::applets::{job_ids, nproc};
@@ -32,6 +34,7 @@ pub struct JobOptions {
     /// `--no-survive`
     pub(super) declines_survive: bool,
     pub(super) summary: Option<Format>,
+    pub(super) report: Option<PathBuf>,
 }
 
 impl JobOptions {
@@ -183,11 +186,25 @@ impl JobOptions {
         }
     }
 
-    /// Applies `--summary`. On a terminal, `--workers` alone asks for a hint.
+    /// An option that asks for a record of the job.
+    pub(super) fn record_option(&self) -> Option<&'static str> {
+        let report = self.report.as_ref().map(|_| "--report");
+        report.or(self.summary.map(|_| "--summary"))
+    }
+
+    /// Applies `--summary` and `--report`. On a terminal, `--workers` alone asks for a hint.
     pub(super) fn request_summary(&self, options: &Options) -> io::Result<()> {
         let has_workers = self.workers.is_some();
         let hint = (has_workers && io::stderr().is_terminal()).then_some(Format::Hint);
-        let Some(format) = self.summary.or(hint) else {
+        let report = self
+            .report
+            .as_ref()
+            .map(|it| report::prepare(it, &options.program));
+        let (report, silent) = (
+            report.transpose()?,
+            self.report.as_ref().map(|_| Format::Silent),
+        );
+        let Some(format) = self.summary.or(hint).or(silent) else {
             return Ok(());
         };
         let needs_all = (!bound::has_selection()).then_some(false);
@@ -196,9 +213,10 @@ impl JobOptions {
                 format,
                 cpus,
                 has_workers,
+                report,
             }
             .submit(),
-            Err(error) if self.summary.is_some() => return Err(error),
+            Err(error) if self.record_option().is_some() => return Err(error),
             Err(_) => {}
         }
         Ok(())

@@ -185,13 +185,13 @@ fn prepare(options: &Options) -> io::Result<Option<UnixStream>> {
     // A warden that began before an upgrade may know only the second name.
     let is_inside = || interface_open(INSIDE, 1, 1).or_else(|_| interface_open("whereami", 0, 0));
     let summary = summary::Request::take();
-    let has_summary = summary.is_some_and(summary::Request::is_explicit);
+    let option = summary.as_ref().and_then(summary::Request::option);
     if is_inside().is_err() {
-        let connection = outside(options, has_summary)?;
+        let connection = outside(options, option.is_some())?;
         summary.map_or(Ok(()), summary::Request::send)?;
         Ok(Some(connection))
-    } else if has_summary {
-        Err(interception::not_outermost("--summary"))
+    } else if let Some(option) = option {
+        Err(interception::not_outermost(option))
     } else {
         inside(options).map(|()| None)
     }

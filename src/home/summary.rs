@@ -1,7 +1,10 @@
-//! How mosrun asks its warden for a summary of the job.
+//! How mosrun asks its warden for a record of the job.
 
 use std::cell::Cell;
+use std::ffi::OsStr;
 use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
@@ -9,12 +12,14 @@ use crate::sys::launch::interface_tell;
 
 pub(crate) const SYS_PTRACE: u64 = 101;
 
+/// What the warden prints on standard error.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Format {
     Text,
     Json,
     /// Only the obstacle, if the job stays at home for long.
     Hint,
+    Silent,
 }
 
 /// The CPUs of the cluster as a job sees them, whether or not they are busy.
@@ -34,11 +39,31 @@ impl Cpus {
     }
 }
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
+/// `--report`
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ReportFile {
+    /// Absolute.
+    pub path: Vec<u8>,
+    pub is_json: bool,
+    pub command: Vec<String>,
+}
+
+impl ReportFile {
+    /// Longer commands are cut, so that the request stays within [`Request::MAX_LEN`].
+    pub(crate) const MAX_COMMAND_CHARS: usize = 4096;
+
+    pub(crate) fn path(&self) -> &Path {
+        Path::new(OsStr::from_bytes(&self.path))
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Request {
     pub format: Format,
     pub cpus: Cpus,
     pub has_workers: bool,
+    #[serde(default)]
+    pub report: Option<ReportFile>,
 }
 
 thread_local! {
@@ -49,6 +74,9 @@ thread_local! {
 impl Request {
     /// The name in `/proc/self` that is opened with the address of the request's text.
     pub(crate) const NAME: &str = "mossummary";
+    pub(crate) const MAX_LEN: usize = 128 << 10;
+    /// The result of that. A warden that ignores [`Request::report`] returns 0.
+    pub(crate) const ACCEPTED: i32 = 1;
 
     /// Applies to the next job that this process or a child launches.
     pub(crate) fn submit(self) {
@@ -59,16 +87,28 @@ impl Request {
         PENDING.take()
     }
 
-    /// Whether the user has given `--summary`.
-    pub(crate) fn is_explicit(self) -> bool {
-        self.format != Format::Hint
+    pub(crate) fn has_summary(&self) -> bool {
+        matches!(self.format, Format::Text | Format::Json)
+    }
+
+    /// The option with which the user has asked for the record, if any.
+    pub(crate) fn option(&self) -> Option<&'static str> {
+        let report = self.report.as_ref().map(|_| "--report");
+        report.or(self.has_summary().then_some("--summary"))
     }
 
     pub(super) fn send(self) -> io::Result<()> {
         let text = ron::to_string(&self).map_err(io::Error::other)?;
-        match interface_tell(Self::NAME, &text) {
-            Err(error) if self.is_explicit() => Err(io::Error::other(format!(
-                "cannot apply --summary: {error}; restart mosd if it was upgraded"
+        let result = interface_tell(Self::NAME, &text).and_then(|reply| {
+            let is_ignored = self.report.is_some() && reply != i64::from(Self::ACCEPTED);
+            match is_ignored {
+                true => Err(io::ErrorKind::Unsupported.into()),
+                false => Ok(()),
+            }
+        });
+        match (result, self.option()) {
+            (Err(error), Some(option)) => Err(io::Error::other(format!(
+                "cannot apply {option}: {error}; restart mosd if it was upgraded"
             ))),
             _ => Ok(()),
         }

@@ -35,6 +35,8 @@ pub(crate) enum FromHostExt {
     Reads(Reads),
     /// Its peak resident size on this node, in KiB.
     PeakMemory(u64),
+    /// A further reply to [`ToHostExt::Probe`], if the guest is blocked: in a sleep, or else for home.
+    Blocked { is_sleeping: bool },
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,6 +122,7 @@ impl Message for FromHostExt {
             FromHostExt::Size(_) => Features::SIZES,
             FromHostExt::Reads(_) => Features::READS,
             FromHostExt::PeakMemory(_) => Features::PEAKS,
+            FromHostExt::Blocked { .. } => Features::BLOCKS,
             FromHostExt::Hold => Features::HOLDS,
             FromHostExt::Traffic(_) => Features::TRAFFIC,
             FromHostExt::LeasesExpired => Features::LEASE_EXPIRY,

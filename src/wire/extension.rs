@@ -46,6 +46,8 @@ impl Features {
     pub(crate) const SIZES: Features = Features(1 << 41);
     /// The warden accepts the peak resident size of a guest.
     pub(crate) const PEAKS: Features = Features(1 << 47);
+    /// The warden accepts what a guest is blocked in, with the reply to a probe.
+    pub(crate) const BLOCKS: Features = Features(1 << 48);
     /// The warden accepts counts of the software and the direct reads of a host.
     pub(crate) const READS: Features = Features(1 << 53);
 
@@ -58,6 +60,7 @@ impl Features {
             | Self::PROBES.0
             | Self::SIZES.0
             | Self::PEAKS.0
+            | Self::BLOCKS.0
             | Self::LEASE_EXPIRY.0
             | Self::WATCHES.0
             | Self::OPEN_FILES.0

@@ -36,4 +36,5 @@ pub mod report;
 pub mod shortcut;
 pub mod system_time;
 pub(crate) mod tasks;
+pub(crate) mod units;
 pub mod unreached;

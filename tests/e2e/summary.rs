@@ -1,5 +1,7 @@
 //! `mosrun --summary`.
 
+mod report;
+
 use crate::support::bed::TWO_MACHINES;
 use crate::support::scripts::playground;
 use crate::support::source;

@@ -1,10 +1,10 @@
-//! The host's measurements for `mosrun --summary`.
+//! The host's measurements for the warden's record of the job.
 
 use crate::cache::tally;
 use crate::guest::control::Control;
 use crate::sys::process::gettid;
 use crate::sys::run_times::RunTimes;
-use crate::sys::{pagemap, procfs};
+use crate::sys::{abi, pagemap, procfs, tracked};
 use crate::wire::ctl_ext::{FromHostExt, Resident};
 
 impl Control {
@@ -16,13 +16,33 @@ impl Control {
     pub(super) fn answer_probe(&mut self) {
         self.report_reads();
         if let Some(guest) = &self.guest {
-            let size = resident(guest.pid.0);
+            let (size, sleep) = (resident(guest.pid.0), is_sleeping(guest.pid.0));
             let guest = RunTimes::of_process(guest.pid.0, guest.cpu.nanoseconds());
             let host = RunTimes::of_thread(gettid());
             self.try_send(&FromHostExt::RunTimes { guest, host });
             self.try_send(&FromHostExt::Size(size));
+            if let Some(is_sleeping) = sleep {
+                self.try_send(&FromHostExt::Blocked { is_sleeping });
+            }
         }
     }
+}
+
+/// Whether the guest's first threads wait only for time, a signal or each other. `None` if one runs.
+fn is_sleeping(pid: i32) -> Option<bool> {
+    const MAX_THREADS: usize = 4;
+    let mut threads = procfs::threads(pid).ok()?.into_iter().take(MAX_THREADS);
+    threads.try_fold(true, |all, tid| {
+        let (nr, args) = tracked::waiting_call(tid).ok()??;
+        let sleeps = match nr {
+            abi::SYS_NANOSLEEP | abi::SYS_CLOCK_NANOSLEEP => true,
+            abi::SYS_RT_SIGSUSPEND | abi::SYS_RT_SIGTIMEDWAIT => true,
+            abi::SYS_SELECT | abi::SYS_PSELECT6 => args[0] == 0,
+            abi::SYS_FUTEX => args[1] as i32 & libc::FUTEX_PRIVATE_FLAG != 0,
+            _ => false,
+        };
+        Some(all && sleeps)
+    })
 }
 
 fn resident(pid: i32) -> Resident {

@@ -74,6 +74,7 @@ impl Warden {
         if node.is_some() {
             self.summarize(|it| it.note(format!("processes were lost with node {place}")));
         }
+        self.summarize(|it| it.on_loss(pid, node, false));
         let change = (node.zip(cause)).map(|(node, cause)| Change::LostOn(node, cause));
         Event::of(pid, change.unwrap_or(Change::Lost(node))).report();
         let failure = self

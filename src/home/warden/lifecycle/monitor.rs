@@ -33,7 +33,7 @@ impl Warden {
         }
         // A process with a mailbox can move to and from a host on its home node.
         if from != to {
-            self.summarize(|it| it.on_migration(&outcome));
+            self.summarize(|it| it.on_migration(to, &outcome));
             self.mosd.send(&ToMosd::Migrated(Migration {
                 pid: pid.0,
                 command: procfs::comm(pid.0).unwrap_or_default(),

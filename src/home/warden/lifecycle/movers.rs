@@ -48,7 +48,7 @@ impl Warden {
             _ => pid,
         };
         exit_trap::yield_to(traced, || self.movers.spawn(id, pid, job, fd))?;
-        self.summarize(|it| it.traffic.watch(id, copy));
+        self.summarize(|it| it.traffic.watch(id, pid, copy));
         Ok(id)
     }
 

@@ -122,7 +122,7 @@ impl Warden {
         };
         let id = MoverId(self.next_id());
         match exit_trap::yield_to(pid, || self.movers.spawn_recovery(id, &job)) {
-            Ok(()) => self.summarize(|it| it.traffic.watch(id, None)),
+            Ok(()) => self.summarize(|it| it.traffic.watch(id, pid, None)),
             Err(error) => log::warn!("cannot recover process {pid} yet: {error}"),
         }
     }
@@ -165,6 +165,7 @@ impl Warden {
     }
 
     pub(super) fn report_recovery(&mut self, pid: Pid, lost: Option<Ipv4Addr>, node: Ipv4Addr) {
+        self.summarize(|it| it.on_loss(pid, lost, true));
         let lost = lost.map_or("its node".to_owned(), config::host_label);
         let place = match node == self.home() {
             true => "at home".to_owned(),

@@ -1,16 +1,18 @@
 //! Passes the job's events to its summary, if it has one.
 
 use std::net::Ipv4Addr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::location::channel_node;
 use crate::home::mover::FromMover;
+use crate::home::summary::Request;
 use crate::home::warden::Warden;
 use crate::home::warden::link::{HostId, response};
 use crate::home::warden::migration::MoverId;
 use crate::home::warden::summary::Summary;
 use crate::sys::abi::EINVAL;
 use crate::sys::ids::Pid;
+use crate::sys::process::thread_ns;
 use crate::sys::run_times::RunTimes;
 use crate::sys::seccomp::{Notification, Response};
 use crate::wire::control::Outcome;
@@ -36,9 +38,9 @@ impl Warden {
         if pid != self.tree.job().root {
             return Response::Error(EINVAL);
         }
-        let begun = Summary::new(pid, address).map(|it| self.summary = Some(it));
+        let begun = Summary::new(pid, self.home(), address).map(|it| self.summary = Some(it));
         self.set_exit_trap();
-        response(begun.map(|()| 0), EINVAL)
+        response(begun.map(|()| Request::ACCEPTED), EINVAL)
     }
 
     pub(crate) fn set_exit_trap(&self) {
@@ -54,6 +56,7 @@ impl Warden {
 
     pub(crate) fn sample_job(&mut self, now: Instant) {
         if self.summary.as_ref().is_some_and(|it| now >= it.deadline()) {
+            let cpu_before = thread_ns();
             self.refresh_active();
             self.summary = self.summary.take().and_then(|mut summary| {
                 if !summary.is_hint() {
@@ -62,10 +65,12 @@ impl Warden {
                         .memory
                         .on_home(self.home(), bytes, self.returns.has_waiting(now));
                 }
+                summary.traffic.of_hosts = self.hosts.traffic();
                 summary.sample(&self.tree, &self.movers, |pid| self.is_held(pid));
                 for host in summary.meters.begin_probes(Instant::now()) {
                     self.hosts.send(host, &ToHostExt::Probe);
                 }
+                summary.schedule(Duration::from_nanos((thread_ns() - cpu_before) as u64));
                 (!summary.is_hint() || !summary.try_hint()).then_some(summary)
             });
         }
@@ -101,18 +106,23 @@ impl Warden {
             Reporter::Deputy(caller, call) => channel_node(caller, call),
             Reporter::Mover => None,
         };
+        let host = match from {
+            Reporter::Host(host) => Some(host),
+            _ => self.tree.get(pid).and_then(|it| it.host()),
+        };
         if let Some(node) = node.or_else(|| self.tree.get(pid)?.node()) {
-            summary.add_time(node, ns);
+            summary.add_time(node, ns, host);
         }
     }
 
     pub(super) fn measure_departure(&mut self, id: MoverId, message: &FromMover) {
         if let Some(summary) = &mut self.summary
-            && let Some(mover) = self.movers.get(id).filter(|it| it.departure().is_some())
+            && let Some(mover) = self.movers.get(id)
+            && (mover.departure().is_some() || mover.is_recovering())
         {
-            summary.traffic.find(id, mover.own_pid());
+            summary.traffic.find(id, mover);
             if let FromMover::Result(Outcome::Moved(figures)) = message {
-                summary.traffic.on_moved(id, figures.bytes);
+                summary.traffic.on_moved(id, mover.pid(), figures.bytes);
             }
         }
     }

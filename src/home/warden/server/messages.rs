@@ -214,7 +214,14 @@ impl Warden {
                     }
                 }
                 Incoming::Extension(FromHostExt::Reads(reads)) => {
-                    self.summarize(|it| it.traffic.on_reads(reads));
+                    if let Some(pid) = self.hosts.get(host).map(|it| it.pid()) {
+                        self.summarize(|it| it.traffic.on_reads(pid, reads));
+                    }
+                }
+                Incoming::Extension(FromHostExt::Blocked { is_sleeping }) => {
+                    if let Some(pid) = self.hosts.get(host).map(|it| it.pid()) {
+                        self.summarize(|it| it.meters.on_blocked(pid, is_sleeping));
+                    }
                 }
                 Incoming::Extension(FromHostExt::Lost(cause)) => {
                     if cause == OUT_OF_MEMORY {

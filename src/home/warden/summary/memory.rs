@@ -20,7 +20,8 @@ pub enum Shortage {
 
 #[derive(Default)]
 pub struct MemoryUse {
-    guests: HashMap<HostId, (Ipv4Addr, Resident)>,
+    guests: HashMap<Ipv4Addr, HashMap<HostId, Resident>>,
+    at_home: Option<(Ipv4Addr, u64)>,
     /// In bytes.
     peaks: HashMap<Ipv4Addr, u64>,
     is_waiting: bool,
@@ -35,6 +36,7 @@ impl MemoryUse {
     /// `is_waiting` tells whether a process is kept from returning.
     pub fn on_home(&mut self, home: Ipv4Addr, bytes: u64, is_waiting: bool) {
         self.raise(home, bytes);
+        self.at_home = Some((home, bytes));
         self.is_waiting = is_waiting;
     }
 
@@ -43,18 +45,21 @@ impl MemoryUse {
     }
 
     pub fn on_guest(&mut self, host: HostId, node: Ipv4Addr, resident: Resident) {
-        self.guests.insert(host, (node, resident));
-        let guests = self.guests.values().filter(|it| it.0 == node);
-        // The workers on a node have inherited the same pages.
-        let shared = guests.clone().map(|it| it.1.shared).max().unwrap_or(0);
-        let bytes = guests
-            .map(|it| it.1.private)
-            .fold(shared, u64::saturating_add);
+        let guests = self.guests.entry(node).or_default();
+        guests.insert(host, resident);
+        let bytes = total(guests);
         self.raise(node, bytes);
     }
 
-    pub fn on_host_closed(&mut self, host: HostId) {
-        self.guests.remove(&host);
+    pub fn on_host_closed(&mut self, host: HostId, node: Ipv4Addr) {
+        self.guests.entry(node).or_default().remove(&host);
+        self.guests.retain(|_, it| !it.is_empty());
+    }
+
+    /// The latest sizes. Home appears twice if it has guests.
+    pub fn present(&self) -> impl Iterator<Item = (Ipv4Addr, u64)> {
+        let servers = self.guests.iter().map(|(node, it)| (*node, total(it)));
+        servers.chain(self.at_home)
     }
 
     /// A process has been killed for lack of memory.
@@ -89,6 +94,12 @@ impl MemoryUse {
         let has_waited = self.waited_seconds > SIGNIFICANT * elapsed_seconds;
         self.fatal.or(has_waited.then_some(Shortage::Home))
     }
+}
+
+/// The workers on a node have inherited the same pages.
+fn total(guests: &HashMap<HostId, Resident>) -> u64 {
+    let shared = guests.values().map(|it| it.shared).max().unwrap_or(0);
+    (guests.values().map(|it| it.private)).fold(shared, u64::saturating_add)
 }
 
 #[cfg(test)]

@@ -70,6 +70,8 @@ struct Remote {
     /// Of the unanswered probe.
     sent_at: Option<Instant>,
     delay: Option<Duration>,
+    /// When it was last found blocked, that was not for home.
+    is_sleeping: bool,
 }
 
 #[derive(Default)]
@@ -86,6 +88,16 @@ pub struct Found {
     pub busy_at_home: Vec<Pid>,
     /// Of one worker.
     pub parent: Option<Pid>,
+    pub processes: Vec<ProcessSample>,
+}
+
+pub struct ProcessSample {
+    /// `None` at home.
+    pub node: Option<Ipv4Addr>,
+    pub is_worker: bool,
+    pub used: Use,
+    /// As a share of the time.
+    pub waiting_for_home: f64,
 }
 
 impl Meters {
@@ -126,6 +138,12 @@ impl Meters {
         }
     }
 
+    pub fn on_blocked(&mut self, pid: Pid, is_sleeping: bool) {
+        if let Some(remote) = self.all.get_mut(&pid).and_then(|it| it.remote.as_mut()) {
+            remote.is_sleeping = is_sleeping;
+        }
+    }
+
     /// Fills in what `period` says about processes.
     pub fn sample(&mut self, tree: &Tree, readings: &[Reading], period: &mut Period) -> Found {
         let (now, mut found) = (Instant::now(), Found::default());
@@ -141,6 +159,13 @@ impl Meters {
             let is_worker = meter.works() && !parents.contains(&reading.pid);
             period.workers += u32::from(is_worker);
             found.parent = found.parent.or(is_worker.then_some(reading.parent));
+            let waits = meter.remote.as_ref().is_some_and(|it| !it.is_sleeping);
+            found.processes.push(ProcessSample {
+                node: process.node(),
+                is_worker: is_worker || !process.is_home() && !parents.contains(&reading.pid),
+                used,
+                waiting_for_home: f64::from(waits) * (1.0 - used.demand).max(0.0),
+            });
             let is_leaving = process.is_home() && process.has_request();
             if is_worker && (is_leaving || matches!(meter.role, Role::Importing(_))) {
                 period.starting += 1;
@@ -245,6 +270,7 @@ impl Meter {
                 host: Rate::default(),
                 sent_at: None,
                 delay: None,
+                is_sleeping: false,
             });
         }
         let (measured, is_running) = match &self.remote {

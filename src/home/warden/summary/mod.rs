@@ -1,77 +1,76 @@
-//! `mosrun --summary`: measures a job, and explains it when its first process ends.
+//! The record of a job. Its summary (`mosrun --summary`) and its report (`--report`) derive from it.
 //!
-//! That process is traced whenever nothing else needs to trace it, so that its parent sees its end
-//! only after the summary. Notifying exit_group(2) instead would let a signal make that call fail.
-//! The totals are per job, and outlive fork, exec and migration, but not the warden.
+//! With either option, the first process is traced whenever nothing else needs to trace it, so that its
+//! parent sees its end only after they are written. Notifying exit_group(2) instead would let a signal
+//! make that call fail. The record outlives fork, exec and migration, but not the warden. Its size
+//! depends on the numbers of live processes and of nodes, and not on the age of the job.
 
+mod document;
 mod home_time;
 mod hook;
+mod labels;
 mod memory;
 mod meters;
 mod obstacle;
+mod output;
 mod overhead;
 mod protection;
 mod report;
+mod sampling;
+mod timeline;
 mod traffic;
 mod unused;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant};
 
+use self::document::Writer;
 use self::home_time::{HomeTime, Reading};
+use self::labels::Labels;
 use self::memory::MemoryUse;
 pub use self::memory::Shortage;
-use self::meters::Meters;
+use self::meters::{Meters, ProcessSample};
 use self::obstacle::{Facts, Kind};
 use self::overhead::OverheadMeter;
 use self::protection::ProtectionTotals;
-use self::report::{NodeTime, Report, rounded};
+use self::sampling::MIN_INTERVAL;
+use self::timeline::{Activity, Loss, Timeline};
 use self::traffic::Traffic;
-use self::unused::{Period, Unused};
+use self::unused::Unused;
 use crate::home::program::Announcement;
-use crate::home::summary::{Format, Request};
-use crate::home::warden::link::{HostId, nodes};
-use crate::home::warden::migration::{Movers, admission};
-use crate::home::warden::tree::{Process, Tree};
+use crate::home::summary::Request;
+use crate::home::warden::link::HostId;
 use crate::sys::cgroup::Cgroups;
 use crate::sys::ids::Pid;
 use crate::sys::ptrace::exit_trap;
 use crate::sys::tcp_counters::TcpCounters;
-use crate::sys::{mem, process, socket, terminal, tracked};
+use crate::sys::{mem, process, tracked};
 use crate::wire::control::Outcome;
 use crate::wire::ctl_ext::Resident;
-use crate::wire::load::Load;
 
-/// The job is sampled at a fraction of its age, within these bounds.
-const AGE_DIVISOR: u32 = 20;
-const MIN_INTERVAL: Duration = Duration::from_millis(100);
-const MAX_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause is at least this many times as long as the CPU time of the sample.
-const COST_FACTOR: u32 = 30;
 /// How long a job computes at home before it gets a hint.
 const HINT_DELAY: Duration = Duration::from_secs(10);
-/// How long a full standard error may delay the end of the job.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
-const MAX_REQUEST_LEN: usize = 512;
 const MAX_NOTES: usize = 8;
 
 pub struct Summary {
     request: Request,
     root: Pid,
+    home: Ipv4Addr,
     pidfd: OwnedFd,
     /// mosrun's own, which the program may close or redirect.
-    stderr: File,
+    stderr: Option<File>,
     may_trap: bool,
     started_at: Instant,
     sampled_at: Instant,
     next_at: Instant,
     home_time: HomeTime,
     remote_time: BTreeMap<Ipv4Addr, Duration>,
-    host_nodes: HashMap<HostId, Ipv4Addr>,
+    /// The node of each host, and when that last reported CPU time.
+    hosts: HashMap<HostId, (Ipv4Addr, Instant)>,
     pub meters: Meters,
     pub memory: MemoryUse,
     cgroups: Cgroups,
@@ -91,29 +90,41 @@ pub struct Summary {
     migrations: u64,
     notes: Vec<String>,
     pub repeated_tasks: u64,
+    /// At the last sample.
+    processes: Vec<ProcessSample>,
+    timeline: Timeline,
+    /// The parts of the totals that the timeline has.
+    recorded_home_time: Duration,
+    recorded_traffic: TcpCounters,
+    labels: Labels,
+    writer: Option<Writer>,
 }
 
 impl Summary {
     /// `address` is that of the request in the memory of `root`.
-    pub fn new(root: Pid, address: u64) -> io::Result<Summary> {
-        let text = mem::read_string(root.0, address, MAX_REQUEST_LEN)?;
+    pub fn new(root: Pid, home: Ipv4Addr, address: u64) -> io::Result<Summary> {
+        let text = mem::read_string(root.0, address, Request::MAX_LEN)?;
         let request: Request =
             ron::from_str(&String::from_utf8_lossy(&text)).map_err(io::Error::other)?;
         let now = Instant::now();
         let (cgroups, mut memory) = (Cgroups::of(root.0), MemoryUse::default());
         memory.on_oom_count(cgroups.oom_kills(), false);
+        let stderr = match tracked::copy_of_descriptor(root.0, 2) {
+            Err(error) if request.has_summary() => return Err(error),
+            copy => copy.ok().map(File::from),
+        };
         Ok(Summary {
-            request,
             root,
+            home,
             pidfd: process::pidfd_open(root.0)?,
-            stderr: tracked::copy_of_descriptor(root.0, 2)?.into(),
-            may_trap: request.is_explicit(),
+            stderr,
+            may_trap: request.option().is_some(),
             started_at: now,
             sampled_at: now,
             next_at: now + MIN_INTERVAL,
             home_time: HomeTime::new(Reading::of(root)),
             remote_time: BTreeMap::new(),
-            host_nodes: HashMap::new(),
+            hosts: HashMap::new(),
             meters: Meters::default(),
             memory,
             cgroups,
@@ -130,6 +141,13 @@ impl Summary {
             migrations: 0,
             notes: Vec::new(),
             repeated_tasks: 0,
+            processes: Vec::new(),
+            timeline: Timeline::new(home),
+            recorded_home_time: Duration::ZERO,
+            recorded_traffic: TcpCounters::default(),
+            labels: Labels::new(home),
+            writer: request.report.clone().map(Writer::new),
+            request,
         })
     }
 
@@ -165,13 +183,15 @@ impl Summary {
     }
 
     pub fn on_arrival(&mut self, host: HostId, pid: Pid, node: Ipv4Addr) {
-        self.host_nodes.insert(host, node);
+        self.hosts.entry(host).or_insert((node, Instant::now()));
+        self.traffic.on_arrival(pid, node);
         self.traffic.read_channels(pid);
     }
 
     pub fn on_host_closed(&mut self, host: HostId) {
-        self.host_nodes.remove(&host);
-        self.memory.on_host_closed(host);
+        if let Some((node, _)) = self.hosts.remove(&host) {
+            self.memory.on_host_closed(host, node);
+        }
     }
 
     pub fn on_size(&mut self, host: HostId, size: Resident) {
@@ -181,16 +201,44 @@ impl Summary {
     }
 
     pub fn node_of(&self, host: HostId) -> Option<Ipv4Addr> {
-        self.host_nodes.get(&host).copied()
+        self.hosts.get(&host).map(|it| it.0)
     }
 
-    pub fn add_time(&mut self, node: Ipv4Addr, ns: u64) {
+    /// The time was used since the last report of `host`, or else just now.
+    pub fn add_time(&mut self, node: Ipv4Addr, ns: u64, host: Option<HostId>) {
+        let (time, now) = (Duration::from_nanos(ns), Instant::now());
         let total = self.remote_time.entry(node).or_default();
-        *total = total.saturating_add(Duration::from_nanos(ns));
+        *total = total.saturating_add(time);
+        let last = host.and_then(|it| self.hosts.get_mut(&it));
+        let since = last.map_or(time, |it| now - std::mem::replace(&mut it.1, now));
+        // A host reports each second, unless its guest was idle.
+        let length = since.min(time.max(Duration::from_secs(1)));
+        let activity = Activity {
+            computing: time.as_secs_f64(),
+            ..Activity::default()
+        };
+        let end = self.age_at(now);
+        self.timeline
+            .add(end - length.as_secs_f64()..end, [(node, activity)]);
     }
 
-    pub fn on_migration(&mut self, outcome: &Outcome) {
-        self.migrations += u64::from(outcome.is_done());
+    pub fn on_migration(&mut self, to: Ipv4Addr, outcome: &Outcome) {
+        if outcome.is_done() {
+            self.migrations += 1;
+            self.timeline.on_arrival(self.elapsed().as_secs_f64(), to);
+        }
+    }
+
+    pub fn on_loss(&mut self, Pid(pid): Pid, node: Option<Ipv4Addr>, was_recovered: bool) {
+        let seconds = self.elapsed().as_secs_f64();
+        if let Some(node) = node {
+            self.timeline.on_loss(Loss {
+                seconds,
+                node,
+                pid,
+                was_recovered,
+            });
+        }
     }
 
     pub fn on_announcement(&mut self, pid: Pid, what: Announcement) {
@@ -202,64 +250,12 @@ impl Summary {
         }
     }
 
-    /// `is_held` tells whether shared memory keeps a process from leaving again.
-    pub fn sample(&mut self, tree: &Tree, movers: &Movers, is_held: impl Fn(Pid) -> bool) {
-        let (now, cpu_before) = (Instant::now(), own_cpu_time());
-        let seconds = (now - std::mem::replace(&mut self.sampled_at, now)).as_secs_f64();
-        self.memory.on_period(seconds);
-        let readings = self.read_times(tree);
-        (tree.iter().filter(|it| !it.is_home()))
-            .for_each(|it| self.traffic.read_channels(it.pid()));
-        self.traffic.prune(tree);
-        let total = self.traffic.of_channels();
-        let traffic = total.since(std::mem::replace(&mut self.last_traffic, total));
-        let mut period = Period {
-            seconds,
-            round_trips: traffic.round_trips as f64 / seconds,
-            bytes: (traffic.sent + traffic.received) as f64 / seconds,
-            ..Period::default()
-        };
-        let found = self.meters.sample(tree, &readings, &mut period);
-        if let Some(parent) = found.parent.filter(|it| tree.contains(*it))
-            && !self.has_hook
-            && self.hook_disabled_by.is_none()
-        {
-            self.hook_disabled_by = hook::disabled_by(parent);
-        }
-        self.samples += 1;
-        let busy = found.busy_at_home;
-        if busy.len() > self.request.cpus.home as usize {
-            // Examining a process is slow, so they take turns to stand for all.
-            let examined = tree.get(busy[self.samples % busy.len()]);
-            period.reason =
-                examined.and_then(|it| reason_to_stay(it, tree, movers, is_held(it.pid())));
-            self.free_cpus.take_if(|(_, at)| now - *at >= MAX_INTERVAL);
-            period.free_cpus = self.free_cpus.get_or_insert_with(|| (free_cpus(), now)).0;
-        }
-        log::trace!("{period:.2?}");
-        self.unused.add(self.request.cpus, &period);
-        let pause = ((now - self.started_at) / AGE_DIVISOR).clamp(MIN_INTERVAL, MAX_INTERVAL);
-        self.next_at = now + pause.max(COST_FACTOR * own_cpu_time().saturating_sub(cpu_before));
-    }
-
-    fn read_times(&mut self, tree: &Tree) -> Vec<Reading> {
-        // A child that is read before its parent could be counted in both.
-        let mut order = Vec::from_iter(tree.iter().map(|it| (it.start_time(), it.pid())));
-        order.retain(|(_, pid)| *pid != self.root);
-        order.sort_unstable();
-        let pids = [self.root]
-            .into_iter()
-            .chain(order.into_iter().map(|it| it.1));
-        let readings = Vec::from_iter(pids.filter_map(Reading::of));
-        let has_exit = self.home_time.update(&readings);
-        let has_victim = has_exit || readings.iter().any(|it| it.is_killed);
-        self.memory
-            .on_oom_count(self.cgroups.oom_kills(), has_victim);
-        readings
-    }
-
     pub fn elapsed(&self) -> Duration {
         self.started_at.elapsed()
+    }
+
+    fn age_at(&self, time: Instant) -> f64 {
+        (time - self.started_at).as_secs_f64()
     }
 
     fn facts(&self, elapsed: Duration) -> Facts<'_> {
@@ -283,7 +279,7 @@ impl Summary {
     }
 
     pub fn is_hint(&self) -> bool {
-        !self.request.is_explicit()
+        self.request.option().is_none()
     }
 
     /// Prints the hint if it is due. Returns true if none is needed any more.
@@ -300,101 +296,4 @@ impl Summary {
         let text = format!("mosrun: the job has not left this node: {cause}; {remedy}\n");
         self.write(&text, Duration::ZERO)
     }
-
-    /// Prints the summary, and lets the parent see the end of the first process.
-    pub fn finish(mut self, tree: &Tree, elapsed: Duration) {
-        self.read_times(tree);
-        (tree.iter().filter(|it| !it.is_home()))
-            .for_each(|it| self.traffic.read_channels(it.pid()));
-        let report = self.report(tree.job().home, elapsed);
-        let text = match self.request.format {
-            Format::Json => serde_json::to_string(&report).unwrap_or_default() + "\n",
-            Format::Text | Format::Hint => report.to_string(),
-        };
-        let is_written = self.write(&text, WRITE_TIMEOUT);
-        exit_trap::remove();
-        // The caller may read only after it has waited.
-        if !is_written && !self.write(&text, WRITE_TIMEOUT) {
-            log::info!("cannot write the summary of job {}", self.root);
-        }
-    }
-
-    fn report(&self, home: Ipv4Addr, elapsed: Duration) -> Report {
-        let (facts, home) = (self.facts(elapsed), nodes::number(home));
-        let mut times = BTreeMap::from([(home, facts.home_time)]);
-        for (node, time) in &self.remote_time {
-            *times.entry(nodes::number(*node)).or_default() += time.as_secs_f64();
-        }
-        let peaks = BTreeMap::from_iter(self.memory.peaks().map(|it| (nodes::number(it.0), it.1)));
-        let entry =
-            |(node, seconds)| NodeTime::new(node, node == home, seconds, peaks.get(&node).copied());
-        let mut nodes = Vec::from_iter(times.into_iter().map(entry));
-        nodes.sort_by_key(|it| !it.home);
-        let link_tests = self.traffic.of_link_tests();
-        let traffic = self.traffic.total().plus(link_tests);
-        log::debug!(
-            "unused CPU seconds: {:.1?}",
-            self.unused.by_cause(facts.cpus)
-        );
-        Report {
-            elapsed_seconds: rounded(facts.elapsed),
-            cpu_seconds: rounded(facts.home_time + facts.remote_time),
-            average_cpus: rounded(facts.average_cpus()),
-            available_cpus: facts.cpus.total(),
-            nodes,
-            overhead: self.overhead.read(),
-            link_test_bytes: link_tests.sent + link_tests.received,
-            migrations: self.migrations,
-            bytes_sent: traffic.sent,
-            bytes_received: traffic.received,
-            bytes_read_directly: self.traffic.direct_bytes(),
-            recovery: self.protection.report(),
-            obstacle: obstacle::choose(&facts),
-            notes: self.notes.clone(),
-            repeated_tasks: self.repeated_tasks,
-        }
-    }
-
-    fn write(&self, text: &str, timeout: Duration) -> bool {
-        socket::wait_writable(&self.stderr, timeout).unwrap_or(false)
-            && (&self.stderr)
-                .write_all(terminal::printable(text).as_bytes())
-                .is_ok()
-    }
-}
-
-fn own_cpu_time() -> Duration {
-    Duration::from_nanos(tracked::clock_ns(libc::CLOCK_THREAD_CPUTIME_ID).unwrap_or(0))
-}
-
-/// The idle CPUs of the other nodes.
-fn free_cpus() -> Option<f64> {
-    let free = |(_, load): (_, Load)| f64::from(load.cpus) - f64::from(load.running()) / 100.0;
-    let servers = nodes::servers().ok()?;
-    Some(
-        servers
-            .into_iter()
-            .filter(|(_, load)| !load.full())
-            .map(|it| free(it).max(0.0))
-            .sum(),
-    )
-}
-
-/// What keeps a process at home, other than the load balancer's choice.
-fn reason_to_stay(
-    process: &Process,
-    tree: &Tree,
-    movers: &Movers,
-    is_held: bool,
-) -> Option<String> {
-    let reason = match process.returns() {
-        _ if process.has_request() => None,
-        _ if process.is_native() => Some("it runs under mosnative".to_owned()),
-        _ if process.settings().locked => Some(obstacle::LOCKED.to_owned()),
-        _ if is_held => Some("it uses writable shared memory heavily".to_owned()),
-        returns => admission::obstacle(tree, movers, process.pid())
-            .or_else(|| process.last_refusal())
-            .or_else(|| Some(format!("it had to return ({})", returns?.why))),
-    };
-    reason.filter(|_| !tracked::ends(process.pid().0))
 }

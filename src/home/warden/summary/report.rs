@@ -1,10 +1,10 @@
 //! The summary as text and as JSON. The field names are documented in mosrun(1).
 
 use std::fmt;
-use std::net::Ipv4Addr;
 
 use serde::Serialize;
 
+use super::labels::Label;
 use super::obstacle::Obstacle;
 use super::overhead::Overhead;
 use super::protection::ProtectionReport;
@@ -14,7 +14,7 @@ const MAX_NODES: usize = 8;
 /// Fewer bytes would be printed as zero.
 const MIN_DIRECT: u64 = 50_000;
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 pub struct Report {
     pub elapsed_seconds: f64,
     pub cpu_seconds: f64,
@@ -39,25 +39,29 @@ pub struct Report {
 #[derive(Serialize)]
 pub struct NodeTime {
     node: String,
-    pub home: bool,
+    #[serde(skip)]
+    name: String,
+    home: bool,
     cpu_seconds: f64,
     /// `None` if the job was never sampled there.
     peak_memory_bytes: Option<u64>,
 }
 
 impl NodeTime {
-    /// `number` is an address if the node has no number.
-    pub fn new(number: u32, home: bool, seconds: f64, peak_memory_bytes: Option<u64>) -> NodeTime {
-        let node = match number {
-            0..=0xffff => number.to_string(),
-            _ => Ipv4Addr::from(number).to_string(),
-        };
+    pub fn new(label: Label, home: bool, seconds: f64, peak_memory_bytes: Option<u64>) -> NodeTime {
+        let host = label.host.map(|it| format!(" ({it})")).unwrap_or_default();
         NodeTime {
-            node,
+            name: format!("node {}{host}", label.node),
+            node: label.node,
             home,
             cpu_seconds: rounded(seconds),
             peak_memory_bytes,
         }
+    }
+
+    /// Home comes first, and nodes without a number last.
+    pub fn rank(&self) -> (bool, u32) {
+        (!self.home, self.node.parse().unwrap_or(u32::MAX))
     }
 }
 
@@ -66,6 +70,20 @@ pub fn rounded(value: f64) -> f64 {
 }
 
 impl Report {
+    fn describe_repeats(&self) -> Option<String> {
+        match self.repeated_tasks {
+            0 => None,
+            1 => Some("1 task of a lost worker".into()),
+            count => Some(format!("{count} tasks of lost workers")),
+        }
+    }
+
+    /// The notes, and the repeated tasks.
+    pub fn remarks(&self) -> Vec<String> {
+        let repeats = self.describe_repeats().map(|it| format!("repeated: {it}"));
+        Vec::from_iter(self.notes.iter().cloned().chain(repeats))
+    }
+
     fn describe_memory(&self) -> Option<String> {
         let megabytes = |it: &NodeTime| Some(it.peak_memory_bytes? >> 20);
         let (home, servers) = self.nodes.split_first()?;
@@ -73,10 +91,10 @@ impl Report {
         let peaks = Vec::from_iter(
             servers
                 .iter()
-                .filter_map(|it| Some((megabytes(it)?, &it.node))),
+                .filter_map(|it| Some((megabytes(it)?, &it.name))),
         );
         if let Some((most, node)) = peaks.iter().max() {
-            text += &format!(", {most} MB on node {node}");
+            text += &format!(", {most} MB on {node}");
         }
         if peaks.len() > 1 {
             let total: u64 = peaks.iter().map(|it| it.0).sum();
@@ -98,7 +116,7 @@ impl fmt::Display for Report {
         let (named, rest) = self.nodes.split_at(self.nodes.len().min(MAX_NODES));
         let mut parts = Vec::from_iter(named.iter().map(|it| match it.home {
             true => format!("home: {:.2} s", it.cpu_seconds),
-            false => format!("node {}: {:.2} s", it.node, it.cpu_seconds),
+            false => format!("{}: {:.2} s", it.name, it.cpu_seconds),
         }));
         if !rest.is_empty() {
             let seconds: f64 = rest.iter().map(|it| it.cpu_seconds).sum();
@@ -143,10 +161,8 @@ impl fmt::Display for Report {
             Some(it) => line("obstacle:", &it.cause).and_then(|()| line("remedy:", it.remedy))?,
             None => line("obstacle:", "none")?,
         }
-        match self.repeated_tasks {
-            0 => {}
-            1 => line("repeated:", "1 task of a lost worker")?,
-            count => line("repeated:", &format!("{count} tasks of lost workers"))?,
+        if let Some(text) = self.describe_repeats() {
+            line("repeated:", &text)?;
         }
         self.notes.iter().try_for_each(|note| line("note:", note))
     }
