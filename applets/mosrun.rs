@@ -228,6 +228,7 @@ fn parse(mut options: Options, job: &mut JobOptions, args: &[OsString]) -> Resul
             }
             b"--local-counts" => (job.has_local_counts, rest) = (true, after),
             b"--retry-tasks" => (job.retries_tasks, rest) = (true, after),
+            b"--quiet" => (job.is_quiet, rest) = (true, after),
             b"--tree" => (options.checkpoints.tree, rest) = (true, after),
             b"--truncate" => (instead.truncate, rest) = (true, after),
             b"--ron" => (instead.encoding, rest) = (Some(Encoding::Ron), after),

@@ -43,7 +43,7 @@ fn long(name: &'static str, help: &'static str) -> Arg {
         .help(help)
 }
 
-fn parallel_jobs() -> [Arg; 4] {
+fn parallel_jobs() -> [Arg; 5] {
     [
         Arg::new("workers")
             .long("workers")
@@ -61,6 +61,10 @@ fn parallel_jobs() -> [Arg; 4] {
             .long("report")
             .value_name("FILE")
             .help("Write the summary and a timeline of the job to FILE.html or FILE.json"),
+        long(
+            "quiet",
+            "Under --workers, do not show the hosts and their use on a terminal",
+        ),
         long(
             "local-counts",
             "Under --workers, let os.cpu_count() and the like count only this node",

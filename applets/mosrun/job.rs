@@ -10,7 +10,7 @@ use crate::config::Paths;
 use crate::home::bound;
 use crate::home::launch::{Location, Options};
 use crate::home::program::imply_survive;
-use crate::home::summary::{self, Format};
+use crate::home::summary::{self, Display, Format};
 use crate::wire::again::with_mosd;
 use crate::wire::cpu::needs::Limit;
 use crate::wire::queue::{Allowed, Ticket};
@@ -35,6 +35,8 @@ pub struct JobOptions {
     pub(super) declines_survive: bool,
     pub(super) summary: Option<Format>,
     pub(super) report: Option<PathBuf>,
+    /// `--quiet`
+    pub(super) is_quiet: bool,
 }
 
 impl JobOptions {
@@ -192,10 +194,12 @@ impl JobOptions {
         report.or(self.summary.map(|_| "--summary"))
     }
 
-    /// Applies `--summary` and `--report`. On a terminal, `--workers` alone asks for a hint.
+    /// Applies `--summary` and `--report`. On a terminal, `--workers` asks for a few lines.
     pub(super) fn request_summary(&self, options: &Options) -> io::Result<()> {
         let has_workers = self.workers.is_some();
-        let hint = (has_workers && io::stderr().is_terminal()).then_some(Format::Hint);
+        let is_verbose = has_workers && !self.is_quiet && self.summary != Some(Format::Json);
+        let terminal = (is_verbose && io::stderr().is_terminal()).then(display);
+        let hint = terminal.map(|_| Format::Hint);
         let report = self
             .report
             .as_ref()
@@ -214,6 +218,7 @@ impl JobOptions {
                 cpus,
                 has_workers,
                 report,
+                terminal,
             }
             .submit(),
             Err(error) if self.record_option().is_some() => return Err(error),
@@ -277,6 +282,13 @@ impl JobOptions {
             }
             _ => Ok(nodes),
         }
+    }
+}
+
+fn display() -> Display {
+    match &*std::env::var("TERM").unwrap_or_default() {
+        "" | "dumb" | "unknown" => Display::Lines,
+        _ => Display::Screen,
     }
 }
 

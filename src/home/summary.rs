@@ -17,9 +17,17 @@ pub(crate) const SYS_PTRACE: u64 = 101;
 pub(crate) enum Format {
     Text,
     Json,
-    /// Only the obstacle, if the job stays at home for long.
+    /// Only what [`Request::terminal`] asks for. An older warden gives a hint if the job stays at home.
     Hint,
     Silent,
+}
+
+/// What a terminal can do.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Display {
+    Lines,
+    /// Its cursor can be moved.
+    Screen,
 }
 
 /// The CPUs of the cluster as a job sees them, whether or not they are busy.
@@ -64,6 +72,9 @@ pub(crate) struct Request {
     pub has_workers: bool,
     #[serde(default)]
     pub report: Option<ReportFile>,
+    /// Standard error is to show the hosts, their use, and any advice.
+    #[serde(default)]
+    pub terminal: Option<Display>,
 }
 
 thread_local! {

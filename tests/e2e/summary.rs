@@ -1,6 +1,7 @@
 //! `mosrun --summary`.
 
 mod report;
+mod terminal;
 
 use crate::support::bed::TWO_MACHINES;
 use crate::support::scripts::playground;

@@ -48,7 +48,7 @@ impl Warden {
                 self.point_budget.cpu_delay(wait_ns, timeslices).as_micros() as i64
             }
             journal::USAGE => {
-                let summary = self.summary.as_mut().filter(|it| !it.is_hint());
+                let summary = self.summary.as_mut().filter(|it| it.is_explicit());
                 summary
                     .map(|it| it.protection.add(Usage::unpack(value)))
                     .is_some()

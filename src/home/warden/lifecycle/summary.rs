@@ -55,25 +55,25 @@ impl Warden {
     }
 
     pub(crate) fn sample_job(&mut self, now: Instant) {
-        if self.summary.as_ref().is_some_and(|it| now >= it.deadline()) {
-            let cpu_before = thread_ns();
-            self.refresh_active();
-            self.summary = self.summary.take().and_then(|mut summary| {
-                if !summary.is_hint() {
-                    let bytes = self.memory.used_by(self.tree.pids()) + self.journals.bytes();
-                    summary
-                        .memory
-                        .on_home(self.home(), bytes, self.returns.has_waiting(now));
-                }
-                summary.traffic.of_hosts = self.hosts.traffic();
-                summary.sample(&self.tree, &self.movers, |pid| self.is_held(pid));
-                for host in summary.meters.begin_probes(Instant::now()) {
-                    self.hosts.send(host, &ToHostExt::Probe);
-                }
-                summary.schedule(Duration::from_nanos((thread_ns() - cpu_before) as u64));
-                (!summary.is_hint() || !summary.try_hint()).then_some(summary)
-            });
+        if self.summary.as_ref().is_none_or(|it| now < it.deadline()) {
+            return;
         }
+        let cpu_before = thread_ns();
+        self.refresh_active();
+        let Some(mut summary) = self.summary.take() else {
+            return;
+        };
+        let bytes = self.memory.used_by(self.tree.pids()) + self.journals.bytes();
+        summary
+            .memory
+            .on_home(self.home(), bytes, self.returns.has_waiting(now));
+        summary.traffic.of_hosts = self.hosts.traffic();
+        summary.sample(&self.tree, &self.movers, |pid| self.is_held(pid));
+        for host in summary.meters.begin_probes(Instant::now()) {
+            self.hosts.send(host, &ToHostExt::Probe);
+        }
+        summary.schedule(Duration::from_nanos((thread_ns() - cpu_before) as u64));
+        self.summary = Some(summary);
     }
 
     pub(crate) fn on_probe_reply(&mut self, id: HostId, guest: RunTimes, host: RunTimes) {

@@ -319,7 +319,7 @@ impl Warden {
 
     /// Waits for the last reports of hosts and movers, and prints the summary.
     fn finish_summary(&mut self) {
-        self.summary.take_if(|it| it.is_hint());
+        self.summary.take_if(|it| !it.has_output());
         let Some(elapsed) = self.summary.as_ref().map(|it| it.elapsed()) else {
             return;
         };

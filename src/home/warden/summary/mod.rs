@@ -1,4 +1,5 @@
-//! The record of a job. Its summary (`mosrun --summary`) and its report (`--report`) derive from it.
+//! The record of a job. Its summary (`mosrun --summary`), its report (`--report`) and the messages on a
+//! terminal derive from it.
 //!
 //! With either option, the first process is traced whenever nothing else needs to trace it, so that its
 //! parent sees its end only after they are written. Notifying exit_group(2) instead would let a signal
@@ -8,6 +9,7 @@
 mod document;
 mod home_time;
 mod hook;
+mod idle;
 mod labels;
 mod memory;
 mod meters;
@@ -17,6 +19,7 @@ mod overhead;
 mod protection;
 mod report;
 mod sampling;
+mod terminal;
 mod timeline;
 mod traffic;
 mod unused;
@@ -34,10 +37,11 @@ use self::labels::Labels;
 use self::memory::MemoryUse;
 pub use self::memory::Shortage;
 use self::meters::{Meters, ProcessSample};
-use self::obstacle::{Facts, Kind};
+use self::obstacle::Facts;
 use self::overhead::OverheadMeter;
 use self::protection::ProtectionTotals;
 use self::sampling::MIN_INTERVAL;
+use self::terminal::Terminal;
 use self::timeline::{Activity, Loss, Timeline};
 use self::traffic::Traffic;
 use self::unused::Unused;
@@ -52,8 +56,6 @@ use crate::sys::{mem, process, tracked};
 use crate::wire::control::Outcome;
 use crate::wire::ctl_ext::Resident;
 
-/// How long a job computes at home before it gets a hint.
-const HINT_DELAY: Duration = Duration::from_secs(10);
 const MAX_NOTES: usize = 8;
 
 pub struct Summary {
@@ -98,6 +100,7 @@ pub struct Summary {
     recorded_traffic: TcpCounters,
     labels: Labels,
     writer: Option<Writer>,
+    terminal: Option<Terminal>,
 }
 
 impl Summary {
@@ -113,7 +116,7 @@ impl Summary {
             Err(error) if request.has_summary() => return Err(error),
             copy => copy.ok().map(File::from),
         };
-        Ok(Summary {
+        let mut summary = Summary {
             root,
             home,
             pidfd: process::pidfd_open(root.0)?,
@@ -147,8 +150,11 @@ impl Summary {
             recorded_traffic: TcpCounters::default(),
             labels: Labels::new(home),
             writer: request.report.clone().map(Writer::new),
+            terminal: None,
             request,
-        })
+        };
+        summary.open_terminal();
+        Ok(summary)
     }
 
     /// Readable when the first process has ended.
@@ -245,7 +251,12 @@ impl Summary {
         self.meters.on_announcement(pid, what);
         match what {
             Announcement::Parent => (self.has_hook, self.hook_disabled_by) = (true, None),
-            Announcement::Spawned => self.unused.on_spawned_worker(),
+            Announcement::Spawned => {
+                self.unused.on_spawned_worker();
+                self.terminal
+                    .iter_mut()
+                    .for_each(|it| it.spells.on_spawned_worker());
+            }
             _ => {}
         }
     }
@@ -278,22 +289,13 @@ impl Summary {
         }
     }
 
-    pub fn is_hint(&self) -> bool {
-        self.request.option().is_none()
+    /// Whether the user has given `--summary` or `--report`.
+    pub fn is_explicit(&self) -> bool {
+        self.request.option().is_some()
     }
 
-    /// Prints the hint if it is due. Returns true if none is needed any more.
-    pub fn try_hint(&self) -> bool {
-        if self.migrations > 0 || self.elapsed() < HINT_DELAY {
-            return self.migrations > 0;
-        }
-        let found = obstacle::choose(&self.facts(self.elapsed()));
-        let Some(found) = found.filter(|it| !matches!(it.kind, Kind::Waiting | Kind::Unknown))
-        else {
-            return false;
-        };
-        let (cause, remedy) = (found.cause, found.remedy);
-        let text = format!("mosrun: the job has not left this node: {cause}; {remedy}\n");
-        self.write(&text, Duration::ZERO)
+    /// Whether anything is written when the job ends.
+    pub fn has_output(&self) -> bool {
+        self.is_explicit() || self.terminal.is_some()
     }
 }

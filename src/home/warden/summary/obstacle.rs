@@ -155,7 +155,7 @@ fn causes(facts: &Facts) -> BTreeMap<Cause, f64> {
     all
 }
 
-fn lack_of_memory(shortage: Shortage) -> Obstacle {
+pub fn lack_of_memory(shortage: Shortage) -> Obstacle {
     let (cause, remedy) = match shortage {
         Shortage::Home => (
             "processes had to return home, which lacked the memory for them",
@@ -173,7 +173,7 @@ fn lack_of_memory(shortage: Shortage) -> Obstacle {
     found(Kind::Memory, cause, remedy)
 }
 
-fn excluded_nodes(cpus: Cpus) -> Option<Obstacle> {
+pub fn excluded_nodes(cpus: Cpus) -> Option<Obstacle> {
     let (count, what, remedy) = match (cpus.incompatible, cpus.without_memory) {
         (0, 0) => return None,
         (0, count) => (

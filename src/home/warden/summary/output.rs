@@ -26,7 +26,10 @@ impl Summary {
         let mut text = match self.request.format {
             Format::Json => serde_json::to_string(&report).unwrap_or_default() + "\n",
             Format::Text => report.to_string(),
-            Format::Hint | Format::Silent => String::new(),
+            Format::Hint | Format::Silent => {
+                self.close_terminal(&report);
+                String::new()
+            }
         };
         if let Some(mut writer) = self.writer.take() {
             let zombie = procfs::stat(self.root.0).ok().filter(procfs::Stat::is_over);
@@ -94,7 +97,7 @@ impl Summary {
         }
     }
 
-    pub(super) fn write(&self, text: &str, timeout: Duration) -> bool {
+    fn write(&self, text: &str, timeout: Duration) -> bool {
         let Some(mut stderr) = self.stderr.as_ref().filter(|_| !text.is_empty()) else {
             return true;
         };

@@ -78,6 +78,16 @@ impl Report {
         }
     }
 
+    /// The share of the CPU time that servers have contributed, and their number.
+    pub fn remote_share(&self) -> (f64, usize) {
+        let servers = self.nodes.iter().filter(|it| !it.home);
+        let seconds: f64 = servers.clone().map(|it| it.cpu_seconds).sum();
+        (
+            seconds / self.cpu_seconds.max(seconds).max(1e-3),
+            servers.count(),
+        )
+    }
+
     /// The notes, and the repeated tasks.
     pub fn remarks(&self) -> Vec<String> {
         let repeats = self.describe_repeats().map(|it| format!("repeated: {it}"));

@@ -64,6 +64,7 @@ impl Summary {
         self.processes = found.processes;
         self.record(tree, self.age_at(before)..self.age_at(now));
         self.traffic.prune(tree);
+        self.watch_for_idle_cpus(tree, &period);
     }
 
     /// Call after a sample, with the CPU time that all of it has taken.

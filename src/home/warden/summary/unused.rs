@@ -132,6 +132,12 @@ impl Unused {
         self.is_importing = !self.has_imported;
     }
 
+    /// Begins new totals for the same job.
+    pub fn restart(&mut self) {
+        self.by_cause.clear();
+        (self.pool_seconds, self.starting_cpu) = (0.0, 0.0);
+    }
+
     pub fn peak_workers(&self) -> u32 {
         self.peak.max(1)
     }
