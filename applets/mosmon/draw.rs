@@ -53,6 +53,16 @@ impl Picture {
     }
 }
 
+/// As many of `lines` as fit above `footer`.
+pub fn text(lines: &[String], footer: &str, columns: usize, rows: usize) -> Picture {
+    let (mut picture, last) = (Picture::new(columns, rows), rows.saturating_sub(1));
+    for (row, line) in lines.iter().take(last).enumerate() {
+        picture.put(0, row, line, Style::Plain);
+    }
+    picture.put(0, last, footer, Style::Strong);
+    picture
+}
+
 /// Columns left of the bars: the axis' numbers and the axis.
 const MARGIN: usize = 8;
 /// Least rows that are left for bars.

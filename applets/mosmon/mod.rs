@@ -2,6 +2,7 @@
 
 mod draw;
 mod figures;
+mod jobs;
 mod keys;
 mod screen;
 mod view;
@@ -77,6 +78,13 @@ pub fn command() -> Command {
         .args(Encoding::args(
             "Print all values once in machine-readable form (RON)",
         ))
+        .arg(
+            Arg::new("jobs")
+                .long("jobs")
+                .action(ArgAction::SetTrue)
+                .conflicts_with_all(["ron", "json", "web"])
+                .help("Show the hosts, tasks and processes of your jobs on this machine"),
+        )
         .args(web::args())
         .arg(
             Arg::new("version")
@@ -102,14 +110,22 @@ fn show(matches: &ArgMatches) -> io::Result<i32> {
     if let Some(address) = matches.get_one("web") {
         return web::serve(*address, matches).map(|()| 0);
     }
+    let terminal = io::stdout().is_terminal() && io::stdin().is_terminal();
+    let has_screen = terminal && Ability::of_this() != Ability::Lines;
+    if matches.get_flag("jobs") {
+        if has_screen {
+            return jobs::watch();
+        }
+        jobs::print_once();
+        return Ok(0);
+    }
     let mut client = cluster::connect()?;
     if let Some(encoding) = Encoding::selected(matches) {
         print!("{}", encoding.encode(&nodes(&mut client)?)?);
         return Ok(0);
     }
     let view = view_of(matches);
-    let terminal = io::stdout().is_terminal() && io::stdin().is_terminal();
-    if !terminal || Ability::of_this() == Ability::Lines {
+    if !has_screen {
         let all = nodes(&mut client)?;
         let mut text = figures::table(&view.chosen(&all));
         if view.count {

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use crate::batch::cluster;
 use crate::config::Paths;
 use crate::home::bound;
-use crate::home::launch::{Location, Options};
+use crate::home::launch::{self, Location, Options};
 use crate::home::program::imply_survive;
 use crate::home::summary::{self, Display, Format};
 use crate::wire::again::with_mosd;
@@ -194,23 +194,18 @@ impl JobOptions {
         report.or(self.summary.map(|_| "--summary"))
     }
 
-    /// Applies `--summary` and `--report`. On a terminal, `--workers` asks for a few lines.
+    /// Applies `--summary` and `--report`. `--workers` alone allows a live view, and prints on a terminal.
     pub(super) fn request_summary(&self, options: &Options) -> io::Result<()> {
         let has_workers = self.workers.is_some();
         let is_verbose = has_workers && !self.is_quiet && self.summary != Some(Format::Json);
         let terminal = (is_verbose && io::stderr().is_terminal()).then(display);
-        let hint = terminal.map(|_| Format::Hint);
-        let report = self
-            .report
-            .as_ref()
-            .map(|it| report::prepare(it, &options.program));
-        let (report, silent) = (
-            report.transpose()?,
-            self.report.as_ref().map(|_| Format::Silent),
-        );
-        let Some(format) = self.summary.or(hint).or(silent) else {
+        if self.record_option().is_none() && (!has_workers || launch::is_inside()) {
             return Ok(());
-        };
+        }
+        let hint = terminal.map(|_| Format::Hint);
+        let format = self.summary.or(hint).unwrap_or(Format::Silent);
+        let prepare = |file| report::prepare(file, &options.program);
+        let report = self.report.as_deref().map(prepare).transpose()?;
         let needs_all = (!bound::has_selection()).then_some(false);
         match nproc::count(options.needmem, options.portable.or(needs_all)) {
             Ok(cpus) => summary::Request {

@@ -137,6 +137,7 @@ class ExecutorAdapter(Adapter):
                 self.replace(process)
             ready = wait([results], BROKER_SECONDS)
         self.finished += results in ready
+        supervisor.finished_tasks.add(results in ready)
         if supervisor.error:
             raise supervisor.error
         return [results if results in ready else wakeup]

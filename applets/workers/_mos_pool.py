@@ -98,6 +98,14 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
         self.has_initializer = pool._initializer is not None
         self.recycles = bool(pool._maxtasksperchild)
         self.supervisor = Supervisor(self, pool._processes)
+        get, finished = pool._quick_get, self.supervisor.finished_tasks
+
+        def get_and_report() -> object:
+            result = get()
+            finished.add(result is not None)
+            return result
+
+        pool._quick_get = get_and_report
         super().__init__(pool, self.supervisor.growth)
 
     def workers(self) -> list[Any]:

@@ -58,6 +58,7 @@ class Supervisor:
         self.vacancies: deque[Worker] = deque()
         self.error: WorkerLostError | None = None
         self.is_closed = self.is_starting = False
+        self.finished_tasks = warden.FinishedTasks()
         pool.tasks._mos_supervisor = self
 
     def start(self, process: Any, start: Start) -> None:
@@ -84,6 +85,8 @@ class Supervisor:
         pool = self.pool
         self.method = process._start_method or sibling(process, "").get_start_method()
         self.environment = Environment(self.method)
+        # A nested pool is part of a task, which a report would make unrepeatable.
+        self.finished_tasks.is_wanted = len(process._identity) == 1
         if hook.repeats_tasks and is_supported(pool):
             self.policy = Policy(pool, self.method)
         starts_late = self.growth.is_limited() or self.policy and not pool.recycles
@@ -299,6 +302,7 @@ class Supervisor:
 
     def finish(self) -> None:
         """Call when the workers have ended. Afterwards the pool has no thread or fd of the hook."""
+        self.finished_tasks.report()
         self.close()
         self.resume()
         vars(self.pool.tasks).pop("_mos_supervisor", None)

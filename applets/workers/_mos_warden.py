@@ -2,6 +2,7 @@
 
 import os
 from errno import EAGAIN, ENOENT, EOWNERDEAD
+from time import monotonic
 
 # The second is sys::launch::OWN_REQUEST.
 SYS_OPEN, OWN_REQUEST = 2, 0x6D6F7321
@@ -15,6 +16,8 @@ HOST_FD = -0x6D6F74
 BEGIN, END, STOP, PAUSE, RESUME, BEGIN_EXEMPT, IS_WATCHED = range(7)
 # wire::tasks::Report::NEW_WORKER
 NEW_WORKER = 1 << 20
+# The share of the time that reports of finished tasks may take, and the seconds that may be saved up.
+COUNTING_SHARE, MAX_CREDIT = 0.002, 0.02
 
 
 def ask(name: str, value: int) -> int:
@@ -67,3 +70,28 @@ def tell_host(step: int, channel: int = NEW_WORKER) -> bool:
         return os.lseek(HOST_FD, channel, step) == 1
     except OSError:
         return False
+
+
+class FinishedTasks:
+    """Counts a pool's results for mosmon. A busy pool reports them in batches."""
+
+    def __init__(self) -> None:
+        self.is_wanted, self.unreported = False, 0
+        self.credit, self.reported_at = MAX_CREDIT, monotonic()
+
+    def add(self, count: int) -> None:
+        self.unreported += count
+        if self.credit + (monotonic() - self.reported_at) * COUNTING_SHARE > 0:
+            self.report()
+
+    def report(self) -> None:
+        count, self.unreported, began = self.unreported, 0, monotonic()
+        if not (count and self.is_wanted):
+            return
+        try:
+            os.open("/proc/self/mosfinished", os.O_CREAT, count)
+        except OSError as error:  # It always fails.
+            self.is_wanted = error.errno != ENOENT
+        earned = (began - self.reported_at) * COUNTING_SHARE
+        self.reported_at = monotonic()
+        self.credit = min(self.credit + earned, MAX_CREDIT) - (self.reported_at - began)

@@ -177,16 +177,20 @@ pub fn enter_until(options: &Options, aside: i32) -> io::Result<Option<OwnedFd>>
         .transpose()
 }
 
+/// Whether this process belongs to a job.
+pub(crate) fn is_inside() -> bool {
+    // A warden that began before an upgrade may know only the second name.
+    interface_open(INSIDE, 1, 1).is_ok() || interface_open("whereami", 0, 0).is_ok()
+}
+
 /// The connection to the warden, if there is a new one.
 fn prepare(options: &Options) -> io::Result<Option<UnixStream>> {
     if options.wrapped {
         process::give_up_group()?;
     }
-    // A warden that began before an upgrade may know only the second name.
-    let is_inside = || interface_open(INSIDE, 1, 1).or_else(|_| interface_open("whereami", 0, 0));
     let summary = summary::Request::take();
     let option = summary.as_ref().and_then(summary::Request::option);
-    if is_inside().is_err() {
+    if !is_inside() {
         let connection = outside(options, option.is_some())?;
         summary.map_or(Ok(()), summary::Request::send)?;
         Ok(Some(connection))

@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 use crate::sys::launch::interface_tell;
 
 pub(crate) const SYS_PTRACE: u64 = 101;
+/// What the Python hook opens in `/proc/self`, with the number of further finished tasks as the mode.
+/// It fails with `EEXIST`.
+pub(crate) const TASKS: &str = "mosfinished";
 
 /// What the warden prints on standard error.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

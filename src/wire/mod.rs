@@ -20,6 +20,7 @@ pub(crate) mod events;
 pub(crate) mod extension;
 pub mod frame;
 pub(crate) mod hints;
+pub(crate) mod job_view;
 pub mod keys;
 pub mod load;
 pub mod mail;

@@ -1,5 +1,6 @@
 //! `mosrun --summary`.
 
+mod live;
 mod report;
 mod terminal;
 

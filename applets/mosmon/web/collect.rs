@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
@@ -12,6 +13,7 @@ use crate::sys::accounts;
 use crate::wire::control::{FromMosd, Nodes, ToMosd};
 use crate::wire::events::Summary;
 use crate::wire::frame::{LIMIT, read_frame, write_frame};
+use crate::wire::job_view;
 use crate::wire::monitor::Activity;
 use crate::wire::node::Opening;
 use crate::wire::queue::MAX_COMMAND;
@@ -55,7 +57,18 @@ pub fn start(shared: &Shared, arguments: bool) -> io::Result<()> {
     }
     run(Box::new(move |shared| watch_cluster(shared, &sender)))?;
     run(Box::new(move |shared| watch_queue(shared, arguments)))?;
+    run(Box::new(watch_jobs))?;
     run(Box::new(watch_findings))
+}
+
+fn watch_jobs(shared: &Shared) {
+    loop {
+        let node = Paths::from_env();
+        let mut jobs = Vec::from_iter(job_view::all_jobs().into_iter().flat_map(job_view::fetch));
+        jobs.retain(|it| node.root() == Path::new(&it.cluster));
+        shared.lock().jobs = jobs;
+        sleep(INTERVAL);
+    }
 }
 
 fn watch_cluster(shared: &Shared, due: &mpsc::Sender<Ipv4Addr>) {

@@ -35,6 +35,10 @@ struct Overview<'a> {
     notes: &'a [String],
 }
 
+pub fn jobs(model: &Model) -> Vec<u8> {
+    encode(&model.jobs)
+}
+
 pub fn cluster(model: &Model) -> Vec<u8> {
     let (jobs_running, jobs_waiting) = model.job_counts().unzip();
     let activities = model.activities().filter_map(|(_, source)| source.last());

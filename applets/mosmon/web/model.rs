@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::sys::process::realtime_ns;
+use crate::wire::job_view::JobView;
 use crate::wire::monitor::Activity;
 use crate::wire::queue::Listing;
 use crate::wire::queue::history::Finished;
@@ -86,6 +87,8 @@ pub struct Model {
     pub queue: Source<Listing>,
     /// The last jobs that were submitted on this node and have ended, oldest first.
     pub finished: Vec<Finished>,
+    /// The jobs of this node that the monitor's user may view.
+    pub jobs: Vec<JobView>,
     pub findings: Source<Findings>,
     pub homes: Homes,
     pub history: History,

@@ -28,12 +28,13 @@ const FILES: [(&str, &str, &str); 10] = [
 
 type Render = fn(&Model) -> Vec<u8>;
 
-const DOCUMENTS: [(&str, &str, Render); 7] = [
+const DOCUMENTS: [(&str, &str, Render); 8] = [
     ("/metrics", "text/plain; version=0.0.4", metrics::render),
     ("/api/cluster", JSON, documents::cluster),
     ("/api/processes", JSON, documents::processes),
     ("/api/migrations", JSON, documents::migrations),
     ("/api/queue", JSON, documents::queue),
+    ("/api/jobs", JSON, documents::jobs),
     ("/api/history/recent", JSON, documents::recent_history),
     ("/api/history/day", JSON, documents::day_history),
 ];

@@ -23,6 +23,11 @@ fn the_report_of_a_job_works_in_a_browser() {
 }
 
 #[test]
+fn the_live_view_works_in_a_browser() {
+    with_monitor("needs chromium; cd $MOSIX_ROOT; python3 -m live $MOS_DASHBOARD || fail live");
+}
+
+#[test]
 fn promtool_accepts_the_metrics() {
     with_monitor(
         r#"

@@ -1,4 +1,4 @@
-// The four tabs. `read` turns a tab's document into rows for each of its tables, and into notes
+// The five tabs. `read` turns a tab's document into rows for each of its tables, and into notes
 // about missing data. A row lists in `nodes` the addresses for which the node map selects it.
 
 import { bytes, clock, count, duration, number, percent, sum } from "./format.js";
@@ -187,4 +187,59 @@ const queue = {
   },
 };
 
-export const VIEWS = new Map(Object.entries({ nodes, processes, migrations, queue }));
+const JOB = { title: "Job", key: "job" };
+const rate = (size) => `${bytes(size)}/s`;
+
+const jobs = {
+  document: "jobs",
+  tables: [
+    new Table("Running jobs", "No job of mosmon's user runs on this node under --workers.", [
+      JOB,
+      { title: "Command", key: "command", style: "command" },
+      numeric("Elapsed", "elapsed_seconds", (seconds) => duration(seconds * 1000)),
+      {
+        title: "Busy CPUs",
+        key: "busy",
+        format: (share, job) => `${number(share * job.available_cpus)} of ${job.available_cpus}`,
+        bar: true,
+      },
+      numeric("Finished tasks", "tasks"),
+      numeric("Tasks per second", "rate"),
+    ]),
+    new Table("Hosts of the jobs", "No figures to show.", [
+      JOB,
+      { title: "Host", key: "name", format: (name, host) => (host.home ? `${name} (home)` : name) },
+      numeric("Busy CPUs", "busy_cpus"),
+      numeric("Workers", "workers"),
+      numeric("Waiting for home", "waiting_for_home"),
+      numeric("Memory", "memory_bytes", bytes),
+      numeric("Sends", "sent", rate),
+      numeric("Receives", "received", rate),
+    ]),
+    new Table("Processes of the jobs", "No processes to show.", [
+      JOB,
+      { title: "PID", key: "pid" },
+      { title: "Command", key: "command", style: "command" },
+      { title: "Host", key: "host" },
+      numeric("CPU", "cpu", percent),
+      { title: "Survives a loss", key: "survives", badge: { yes: "good", no: "warn" } },
+      { title: "Why", key: "why", style: "prose" },
+    ]),
+  ],
+  read(all) {
+    const rowsOf = (key) => all.flatMap((job) => job[key].map((row) => ({ ...row, job: job.pid })));
+    const totals = all.map((job) => ({
+      ...job,
+      job: job.pid,
+      busy: job.hosts.length ? sum(job.hosts, (it) => it.busy_cpus) / job.available_cpus : null,
+      rate: job.hosts.length && job.tasks ? job.tasks_per_second : null,
+    }));
+    const answers = { true: "yes", false: "no", null: "at home" };
+    const members = rowsOf("processes").map((it) => ({ ...it, survives: answers[it.survives] }));
+    const omitted = sum(all, (job) => job.omitted);
+    const notes = [omitted && `${number(omitted)} more processes are not listed.`];
+    return { rows: [totals, rowsOf("hosts"), members], notes };
+  },
+};
+
+export const VIEWS = new Map(Object.entries({ nodes, processes, migrations, queue, jobs }));

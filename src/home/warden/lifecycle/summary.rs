@@ -5,11 +5,13 @@ use std::time::{Duration, Instant};
 
 use super::location::channel_node;
 use crate::home::mover::FromMover;
+use crate::home::mover::recovery::Protection;
 use crate::home::summary::Request;
 use crate::home::warden::Warden;
 use crate::home::warden::link::{HostId, response};
 use crate::home::warden::migration::MoverId;
 use crate::home::warden::summary::Summary;
+use crate::home::warden::tree::Process;
 use crate::sys::abi::EINVAL;
 use crate::sys::ids::Pid;
 use crate::sys::process::thread_ns;
@@ -55,7 +57,8 @@ impl Warden {
     }
 
     pub(crate) fn sample_job(&mut self, now: Instant) {
-        if self.summary.as_ref().is_none_or(|it| now < it.deadline()) {
+        let deadline = self.summary.as_ref().and_then(Summary::deadline);
+        if deadline.is_none_or(|at| now < at) {
             return;
         }
         let cpu_before = thread_ns();
@@ -69,11 +72,27 @@ impl Warden {
             .on_home(self.home(), bytes, self.returns.has_waiting(now));
         summary.traffic.of_hosts = self.hosts.traffic();
         summary.sample(&self.tree, &self.movers, |pid| self.is_held(pid));
+        let (is_held, survival) = (|pid| self.is_held(pid), |it: &Process| self.survival(it));
+        summary.update_view((&self.tree, &self.movers), is_held, survival);
         for host in summary.meters.begin_probes(Instant::now()) {
             self.hosts.send(host, &ToHostExt::Probe);
         }
         summary.schedule(Duration::from_nanos((thread_ns() - cpu_before) as u64));
         self.summary = Some(summary);
+    }
+
+    /// Whether the loss of its node would leave the job of a remote process unharmed, and why.
+    fn survival(&self, process: &Process) -> (bool, String) {
+        if self.is_replaceable(process.pid()) {
+            return (true, "its pool would replace it".into());
+        }
+        let has_protection =
+            self.survivors.mode(process).is_some() && Protection::of(process.pid().0).is_some();
+        match self.survivors.describe(process) {
+            Some(why) => (false, why),
+            None if has_protection => (true, "it would resume from a recovery point".into()),
+            None => (false, "it takes no recovery points".into()),
+        }
     }
 
     pub(crate) fn on_probe_reply(&mut self, id: HostId, guest: RunTimes, host: RunTimes) {

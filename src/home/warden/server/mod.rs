@@ -61,6 +61,7 @@ pub struct Wakeups {
 enum Source {
     Listener,
     RootExit,
+    Viewer,
     LeaseBreak,
     Children,
     Sampler,
@@ -225,6 +226,8 @@ impl Warden {
             (Source::Children, self.wakeups.children.as_raw_fd()),
         ];
         all.extend(self.summary.as_ref().map(|it| (Source::RootExit, it.fd())));
+        let viewers = self.summary.as_ref().and_then(|it| it.viewer_fd());
+        all.extend(viewers.map(|fd| (Source::Viewer, fd)));
         let (sampler, movers) = (self.placement.sampler(), self.movers.iter());
         all.extend(sampler.map(|sampler| (Source::Sampler, sampler.fd())));
         all.extend(self.cpu_times.fd().map(|fd| (Source::Exits, fd)));
@@ -266,6 +269,7 @@ impl Warden {
         match source {
             Source::Listener => {}
             Source::RootExit => self.finish_summary(),
+            Source::Viewer => self.summarize(|it| it.answer_viewers()),
             Source::Mosd => self.on_mosd_readable(),
             Source::LeaseBreak => {
                 while self.wakeups.lease_breaks.take().is_some() {}

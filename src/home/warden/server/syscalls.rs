@@ -447,6 +447,10 @@ impl Warden {
                 returns(storage.is_some_and(|it| is_private_path(it, pid, value)))
             }
             summary::Request::NAME => self.begin_summary(pid, value),
+            summary::TASKS => {
+                self.summarize(|it| it.on_finished_tasks(value as u32));
+                Response::Error(libc::EEXIST)
+            }
             Announcement::NAME => self.on_announcement(call, pid, value)?,
             "mosstart" | "mosstartf" => {
                 self.on_nested_mosrun(call, pid, (value as u32).into(), name == "mosstartf")?

@@ -41,7 +41,7 @@ impl Warden {
             self.pool_workers.deadline(),
             self.mailboxes.deadline(),
             self.leases.deadline(),
-            self.summary.as_ref().map(|it| it.deadline()),
+            self.summary.as_ref().and_then(|it| it.deadline()),
         ];
         let next = deadlines.into_iter().flatten().min();
         next.map(|at| at.saturating_duration_since(Instant::now()))

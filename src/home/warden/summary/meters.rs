@@ -91,7 +91,9 @@ pub struct Found {
     pub processes: Vec<ProcessSample>,
 }
 
+#[derive(Clone)]
 pub struct ProcessSample {
+    pub pid: Pid,
     /// `None` at home.
     pub node: Option<Ipv4Addr>,
     pub is_worker: bool,
@@ -161,6 +163,7 @@ impl Meters {
             found.parent = found.parent.or(is_worker.then_some(reading.parent));
             let waits = meter.remote.as_ref().is_some_and(|it| !it.is_sleeping);
             found.processes.push(ProcessSample {
+                pid: reading.pid,
                 node: process.node(),
                 is_worker: is_worker || !process.is_home() && !parents.contains(&reading.pid),
                 used,

@@ -1,5 +1,5 @@
-//! The record of a job. Its summary (`mosrun --summary`), its report (`--report`) and the messages on a
-//! terminal derive from it.
+//! The record of a job. Its summary (`mosrun --summary`), its report (`--report`), the messages on a
+//! terminal and the live view derive from it.
 //!
 //! With either option, the first process is traced whenever nothing else needs to trace it, so that its
 //! parent sees its end only after they are written. Notifying exit_group(2) instead would let a signal
@@ -11,6 +11,7 @@ mod home_time;
 mod hook;
 mod idle;
 mod labels;
+mod live;
 mod memory;
 mod meters;
 mod obstacle;
@@ -34,6 +35,7 @@ use std::time::{Duration, Instant};
 use self::document::Writer;
 use self::home_time::{HomeTime, Reading};
 use self::labels::Labels;
+use self::live::Live;
 use self::memory::MemoryUse;
 pub use self::memory::Shortage;
 use self::meters::{Meters, ProcessSample};
@@ -101,6 +103,8 @@ pub struct Summary {
     labels: Labels,
     writer: Option<Writer>,
     terminal: Option<Terminal>,
+    live: Live,
+    finished_tasks: Option<u64>,
 }
 
 impl Summary {
@@ -151,9 +155,16 @@ impl Summary {
             labels: Labels::new(home),
             writer: request.report.clone().map(Writer::new),
             terminal: None,
+            live: Live::new(root),
+            finished_tasks: None,
             request,
         };
         summary.open_terminal();
+        summary.traffic.set_enabled(summary.has_output());
+        if !summary.has_output() {
+            // The reader of a pipe would wait for a job that has closed it.
+            summary.stderr = None;
+        }
         Ok(summary)
     }
 
@@ -162,8 +173,18 @@ impl Summary {
         self.pidfd.as_raw_fd()
     }
 
-    pub fn deadline(&self) -> Instant {
-        self.next_at
+    /// Readable when a viewer has connected.
+    pub fn viewer_fd(&self) -> Option<RawFd> {
+        self.live.fd()
+    }
+
+    /// The time of the next sample.
+    pub fn deadline(&self) -> Option<Instant> {
+        (self.has_output() || self.live.has_viewers()).then_some(self.next_at)
+    }
+
+    pub fn on_finished_tasks(&mut self, count: u32) {
+        *self.finished_tasks.get_or_insert(0) += u64::from(count);
     }
 
     /// Call when no mover is about to trace the first process.
@@ -224,8 +245,7 @@ impl Summary {
             ..Activity::default()
         };
         let end = self.age_at(now);
-        self.timeline
-            .add(end - length.as_secs_f64()..end, [(node, activity)]);
+        self.add_activities(end - length.as_secs_f64()..end, &[(node, activity)]);
     }
 
     pub fn on_migration(&mut self, to: Ipv4Addr, outcome: &Outcome) {
@@ -248,7 +268,10 @@ impl Summary {
     }
 
     pub fn on_announcement(&mut self, pid: Pid, what: Announcement) {
-        self.meters.on_announcement(pid, what);
+        // Only samples remove the meters of former processes.
+        if self.deadline().is_some() {
+            self.meters.on_announcement(pid, what);
+        }
         match what {
             Announcement::Parent => (self.has_hook, self.hook_disabled_by) = (true, None),
             Announcement::Spawned => {

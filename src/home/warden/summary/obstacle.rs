@@ -274,11 +274,7 @@ fn transfers(what: &str, facts: &Facts) -> Obstacle {
 
 fn unknown() -> Obstacle {
     let cause = "unknown: no measured cause explains most of the unused CPUs";
-    found(
-        Kind::Unknown,
-        cause,
-        "watch the job with \"mosps -A\" and mosmon",
-    )
+    found(Kind::Unknown, cause, "watch the job with \"mosmon --jobs\"")
 }
 
 fn kept_home(reason: &str) -> Obstacle {

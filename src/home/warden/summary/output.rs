@@ -86,6 +86,7 @@ impl Summary {
             nodes,
             overhead: self.overhead.read(),
             link_test_bytes: link_tests.sent + link_tests.received,
+            finished_tasks: self.finished_tasks,
             migrations: self.migrations,
             bytes_sent: traffic.sent,
             bytes_received: traffic.received,

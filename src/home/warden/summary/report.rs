@@ -34,6 +34,8 @@ pub struct Report {
     /// The part of the traffic with which mosd has measured links.
     #[serde(skip)]
     pub link_test_bytes: u64,
+    #[serde(skip)]
+    pub finished_tasks: Option<u64>,
 }
 
 #[derive(Serialize)]

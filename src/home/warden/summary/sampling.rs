@@ -115,7 +115,12 @@ impl Summary {
                 new.waiting_for_home = it.waiting_for_home * seconds;
             });
         }
-        self.timeline.add(period, all);
+        self.add_activities(period, &all);
+    }
+
+    pub(super) fn add_activities(&mut self, period: Range<f64>, all: &[(Ipv4Addr, Activity)]) {
+        self.live.add(&period, all);
+        self.timeline.add(period, all.iter().copied());
     }
 
     pub(super) fn read_channels(&mut self, tree: &Tree) {

@@ -32,7 +32,7 @@ pub struct Activity {
 
 impl Activity {
     /// Adds the given `share` of what has happened at another time.
-    fn add(&mut self, other: &Activity, share: f64) {
+    pub fn add(&mut self, other: &Activity, share: f64) {
         self.present += share * other.present;
         self.waiting_for_cpu += share * other.waiting_for_cpu;
         self.waiting_for_home += share * other.waiting_for_home;

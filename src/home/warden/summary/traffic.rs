@@ -25,6 +25,8 @@ const MAX_UNUSED_SAMPLES: u32 = 200;
 
 #[derive(Default)]
 pub struct Traffic {
+    /// Otherwise it neither looks for connections nor keeps anything per process.
+    is_enabled: bool,
     of_movers: TcpCounters,
     of_channels: TcpCounters,
     of_software: TcpCounters,
@@ -53,6 +55,10 @@ impl Traffic {
         }
     }
 
+    pub fn set_enabled(&mut self, is_enabled: bool) {
+        self.is_enabled = is_enabled;
+    }
+
     /// mosd's bandwidth tests during the job. They are not part of [`Traffic::total`].
     pub fn of_link_tests(&self) -> TcpCounters {
         link_tests::totals(&Paths::from_env()).since(self.earlier_link_tests)
@@ -60,13 +66,18 @@ impl Traffic {
 
     /// Keeps the connection of a mover of `pid`, if it is among `fds`.
     pub fn watch(&mut self, mover: MoverId, pid: Pid, fds: impl IntoIterator<Item = OwnedFd>) {
-        let connection = fds.into_iter().find(|it| TcpCounters::of(it).is_some());
+        let connection = fds
+            .into_iter()
+            .find(|it| self.is_enabled && TcpCounters::of(it).is_some());
         self.movers
             .extend(connection.map(|it| (mover, (it, pid, TcpCounters::default()))));
     }
 
     /// Looks for the connection that the mover of a departure or recovery has opened.
     pub fn find(&mut self, id: MoverId, mover: &Mover) {
+        if !self.is_enabled {
+            return;
+        }
         self.nodes
             .extend(mover.departure().map(|it| (mover.pid(), it.node)));
         if !self.movers.contains_key(&id) {
@@ -110,12 +121,14 @@ impl Traffic {
     }
 
     pub fn on_arrival(&mut self, pid: Pid, node: Ipv4Addr) {
-        self.nodes.insert(pid, node);
+        self.nodes.extend(self.is_enabled.then_some((pid, node)));
     }
 
     fn attribute(&mut self, pid: Pid, new: TcpCounters) {
-        let recent = self.recent.entry(pid).or_default();
-        *recent = recent.plus(new);
+        if self.is_enabled {
+            let recent = self.recent.entry(pid).or_default();
+            *recent = recent.plus(new);
+        }
     }
 
     /// The traffic since the last call, at home's end, as far as its node is known.
@@ -132,7 +145,8 @@ impl Traffic {
     }
 
     pub fn read_channels(&mut self, pid: Pid) {
-        let Some(channels) = self.channels_of(pid).filter(|it| !it.is_empty()) else {
+        let channels = self.is_enabled.then(|| self.channels_of(pid)).flatten();
+        let Some(channels) = channels.filter(|it| !it.is_empty()) else {
             return;
         };
         let mut sum = TcpCounters::default();

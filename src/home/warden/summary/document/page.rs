@@ -94,6 +94,7 @@ fn figures(document: &Document) -> String {
         ("Home received", bytes(it.bytes_received as f64)),
         ("Migrations", it.migrations.to_string()),
     ];
+    all.extend(it.finished_tasks.map(|it| ("Tasks", it.to_string())));
     let protected = |share: f64| ("Protected", format!("{:.0}%", 100.0 * share));
     all.extend(it.recovery.map(|it| protected(it.protected_share)));
     let figure = |(name, value)| format!("<div><dt>{name}</dt><dd>{value}</dd></div>");

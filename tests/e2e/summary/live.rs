@@ -1,0 +1,8 @@
+//! The live view of a job.
+
+use crate::support::fixtures::monitor::with_monitor;
+
+#[test]
+fn mosmon_shows_a_running_job() {
+    with_monitor("cd $MOSIX_ROOT; python3 -m live || fail live");
+}
