@@ -228,7 +228,6 @@ fn parse(mut options: Options, job: &mut JobOptions, args: &[OsString]) -> Resul
             }
             b"--local-counts" => (job.has_local_counts, rest) = (true, after),
             b"--retry-tasks" => (job.retries_tasks, rest) = (true, after),
-            b"--quiet" => (job.is_quiet, rest) = (true, after),
             b"--tree" => (options.checkpoints.tree, rest) = (true, after),
             b"--truncate" => (instead.truncate, rest) = (true, after),
             b"--ron" => (instead.encoding, rest) = (Some(Encoding::Ron), after),
@@ -246,10 +245,7 @@ fn parse(mut options: Options, job: &mut JobOptions, args: &[OsString]) -> Resul
             _ if bytes == b"--summary" || bytes.starts_with(b"--summary=") => {
                 (job.summary, rest) = (Some(summary(&word.to_string_lossy())?), after);
             }
-            _ if bytes == b"--report" || bytes.starts_with(b"--report=") => {
-                (job.report, rest) = report::parse(word, after).map(|it| (Some(it.0), it.1))?;
-            }
-            [b'-', b'-', ..] => rest = job.queued.parse_long(word, after)?,
+            [b'-', b'-', ..] => rest = job.parse_long(word, after)?,
             [b'-', first, ..] if first.is_ascii_digit() => {
                 options.start = Location::Node(node_name(&bytes[1..])?);
                 rest = after;

@@ -1,5 +1,6 @@
 //! Starts a job: finds its candidate nodes, waits in the queue, and runs it.
 
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::net::Ipv4Addr;
@@ -17,7 +18,7 @@ use crate::wire::queue::{Allowed, Ticket};
 
 use super::batch::{BatchOptions, Failure, Start, connect, exclude, not_started};
 use super::queueing::{Placement, QueueOptions, Retries};
-use super::report;
+use super::{Mistake, report};
 use crate::applets::common::leave_wrapper;
 use crate::applets::workers::{self, Workers, tool};
 use crate::applets::{job_ids, nproc};
@@ -185,6 +186,24 @@ impl JobOptions {
             }
             // An option is applied when the job starts.
             _ => {}
+        }
+    }
+
+    /// Parses `--quiet`, `--report` or an option of the queue. Returns the words that follow.
+    pub(super) fn parse_long<'a>(
+        &mut self,
+        word: &OsStr,
+        after: &'a [OsString],
+    ) -> Result<&'a [OsString], Mistake> {
+        if word == "--quiet" {
+            self.is_quiet = true;
+            Ok(after)
+        } else if word == "--report" || word.as_encoded_bytes().starts_with(b"--report=") {
+            let (file, rest) = report::parse(word, after)?;
+            self.report = Some(file);
+            Ok(rest)
+        } else {
+            self.queued.parse_long(word, after)
         }
     }
 

@@ -72,6 +72,8 @@ struct GuestInfo {
     cpu: CpuClock,
     unmovable: Option<String>,
     load: Option<Weighed>,
+    /// The host times a sleep for it, and forwards none of its syscalls.
+    has_timed_sleep: bool,
 }
 
 pub struct Control {
@@ -165,6 +167,7 @@ impl Control {
             cpu: CpuClock::new(pid.0),
             unmovable: None,
             load: None,
+            has_timed_sleep: false,
         });
     }
 

@@ -13,10 +13,18 @@ impl Control {
         tally::report(|reads| self.try_send(&FromHostExt::Reads(reads)));
     }
 
+    pub(crate) fn set_timed_sleep(&mut self, has_one: bool) {
+        if let Some(guest) = &mut self.guest {
+            guest.has_timed_sleep = has_one;
+        }
+    }
+
     pub(super) fn answer_probe(&mut self) {
         self.report_reads();
         if let Some(guest) = &self.guest {
-            let (size, sleep) = (resident(guest.pid.0), is_sleeping(guest.pid.0));
+            let size = resident(guest.pid.0);
+            let sleep =
+                (guest.has_timed_sleep.then_some(true)).or_else(|| is_sleeping(guest.pid.0));
             let guest = RunTimes::of_process(guest.pid.0, guest.cpu.nanoseconds());
             let host = RunTimes::of_thread(gettid());
             self.try_send(&FromHostExt::RunTimes { guest, host });
@@ -33,9 +41,14 @@ fn is_sleeping(pid: i32) -> Option<bool> {
     const MAX_THREADS: usize = 4;
     let mut threads = procfs::threads(pid).ok()?.into_iter().take(MAX_THREADS);
     threads.try_fold(true, |all, tid| {
-        let (nr, args) = tracked::waiting_call(tid).ok()??;
+        procfs::thread_stat(tid)
+            .ok()
+            .filter(|it| it.state != b'R')?;
+        // In a ptrace stop, it waits for its host and shows no syscall.
+        let Some((nr, args)) = tracked::waiting_call(tid).ok()? else {
+            return Some(false);
+        };
         let sleeps = match nr {
-            abi::SYS_NANOSLEEP | abi::SYS_CLOCK_NANOSLEEP => true,
             abi::SYS_RT_SIGSUSPEND | abi::SYS_RT_SIGTIMEDWAIT => true,
             abi::SYS_SELECT | abi::SYS_PSELECT6 => args[0] == 0,
             abi::SYS_FUTEX => args[1] as i32 & libc::FUTEX_PRIVATE_FLAG != 0,

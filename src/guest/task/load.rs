@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::guest::task::{Current, Task};
+use crate::guest::task::{Current, Phase, Task, Thread, Wait};
 use crate::wire::control::{Frozen, Weighed};
 use crate::wire::ctl::{ToHost, WHOLE};
 
@@ -66,7 +66,11 @@ impl LoadStats {
 
 impl Task {
     pub fn publish_load(&self, is_in_post_copy: bool) {
-        let load = &self.load;
+        let (load, threads) = (&self.load, self.threads());
+        let sleeps = |it: &Thread| matches!(it.phase(), Phase::Blocked(_, Wait::Sleep(_)));
+        let is_asleep =
+            threads.iter().any(sleeps) && threads.iter().all(|it| it.forwarded().is_none());
+        self.control().set_timed_sleep(is_asleep);
         self.control().set_load(Weighed {
             frozen: Frozen::NotApplicable,
             freezable: false,

@@ -38,6 +38,7 @@ def is_complete():
     home, second, third = it["hosts"]
     fates = [process["survives"] for process in it["processes"]]
     is_busy = home["home"] and second["busy_cpus"] > 0.01 > third["busy_cpus"]
+    is_busy &= third["workers"] > 0.9 and third["waiting_for_home"] < 0.1
     return is_busy and second["memory_bytes"] > 0 and fates == [False, None, None, True]
 
 

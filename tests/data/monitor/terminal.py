@@ -42,26 +42,33 @@ class Job:
         self.process.stdin.close()
         while self.read():
             pass
-        assert self.process.wait() == 0 and re.fullmatch(pattern, self.text), repr(self.text)
+        assert self.process.wait() == 0 and re.fullmatch(pattern, self.text), repr(
+            self.text
+        )
 
 
 def lines():
-    remote = "mosrun -L -2 seq 1000000 >/dev/null"
+    remote = "mosrun -L -2 awk 'BEGIN { while (n < 300000) n++ }'"
     Job("--workers", "sh", "-c", remote).expect_end(
         FIRST + LAST + r"\d+% of the work on 1 server\r\n"
     )
     untraced = "grep TracerPid /proc/$$/status"
     Job("--workers", "sh", "-c", untraced).expect_end(
-        FIRST + r"TracerPid:\t0\r\n" + LAST + r"all at home\r\n"
+        FIRST + r"TracerPid:\t0\r\n\r\n" + LAST + r"all at home\r\n"
     )
     # The unfinished line stays as it is, below the new one.
     Job("--workers", "printf", "50%%", term="xterm").expect_end(
-        FIRST + r"50%\x1bD\x1b\[1A\x1b7\x1b\[1L\r" + LAST + r"all at home\r\n\x1b8\x1b\[1B"
+        FIRST
+        + r"50%\x1bD\x1b\[1A\x1b7\x1b\[1L\r"
+        + LAST
+        + r"all at home\r+\n\x1b8\x1b\[1B"
     )
     Job("--workers", "--quiet", "true").expect_end("")
     Job("true").expect_end("")
     Job("--workers", "--summary=json", "true").expect_end(r"\{.*\}\r\n")
-    piped = subprocess.run(["mosrun", "--workers", "true"], capture_output=True, check=True)
+    piped = subprocess.run(
+        ["mosrun", "--workers", "true"], capture_output=True, check=True
+    )
     assert piped.stdout + piped.stderr == b"", piped
 
 
@@ -70,14 +77,14 @@ def advice():
     while "50%" not in loud.text:
         assert loud.read()
     # The other job has been idle for longer when this one gets its advice.
-    time.sleep(4)
+    time.sleep(6)
     silent = Job("--workers", "cat")
     while not re.search(ADVICE, silent.text):
         assert silent.read()
     while loud.read(0):
         pass
     assert loud.text.endswith("50%"), repr(loud.text)
-    loud.expect_end(FIRST + "50%" + ADVICE + LAST + r"all at home\r\n")
+    loud.expect_end(FIRST + "50%\r\n" + ADVICE + LAST + r"all at home\r\n")
     silent.expect_end(FIRST + ADVICE + LAST + r"all at home\r\n")
 
 

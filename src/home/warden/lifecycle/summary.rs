@@ -74,10 +74,12 @@ impl Warden {
         summary.sample(&self.tree, &self.movers, |pid| self.is_held(pid));
         let (is_held, survival) = (|pid| self.is_held(pid), |it: &Process| self.survival(it));
         summary.update_view((&self.tree, &self.movers), is_held, survival);
-        for host in summary.meters.begin_probes(Instant::now()) {
+        let probed = summary.meters.begin_probes(Instant::now());
+        for &host in &probed {
             self.hosts.send(host, &ToHostExt::Probe);
         }
-        summary.schedule(Duration::from_nanos((thread_ns() - cpu_before) as u64));
+        let cost = Duration::from_nanos((thread_ns() - cpu_before) as u64);
+        summary.schedule(cost, probed.len() as u32);
         self.summary = Some(summary);
     }
 

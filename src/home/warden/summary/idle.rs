@@ -21,6 +21,8 @@ struct Start {
 #[derive(Default)]
 pub struct IdleSpells {
     start: Start,
+    /// The elapsed time and the CPU time when the job was last judged.
+    judged: (f64, f64),
     unused: Unused,
     /// The latest obstacle of each kind, with the seconds of all its spells.
     found: Vec<(Obstacle, f64)>,
@@ -34,6 +36,12 @@ impl IdleSpells {
     /// `job` includes `period`. Returns whether a spell has been completed.
     pub fn on_sample(&mut self, job: &Facts, period: &Period) -> bool {
         self.unused.add(job.cpus, period);
+        let now = (job.elapsed, job.home_time + job.remote_time);
+        let (length, used) = (now.0 - self.judged.0, now.1 - self.judged.1);
+        if length < MIN_AVERAGE {
+            return false;
+        }
+        self.judged = now;
         let spell = Facts {
             elapsed: job.elapsed - self.start.elapsed,
             home_time: job.home_time - self.start.home_time,
@@ -45,8 +53,8 @@ impl IdleSpells {
             ..*job
         };
         let seconds = spell.elapsed;
-        let is_busy = 2.0 * spell.average_cpus() >= f64::from(job.cpus.total());
-        if seconds < if is_busy { MIN_AVERAGE } else { SPELL } {
+        let is_busy = 2.0 * used / length >= f64::from(job.cpus.total());
+        if !is_busy && seconds < SPELL {
             return false;
         }
         let found = obstacle::choose(&spell).filter(|it| !is_busy && it.kind != Kind::Unknown);
@@ -138,7 +146,7 @@ mod tests {
     fn a_spell_is_explained_by_itself() {
         assert_eq!(advice(&[(6, 100)]), "");
         assert_eq!(advice(&[(10, 99), (1, 15), (10, 99)]), "");
-        assert!(advice(&[(3, 45)]).starts_with("most CPUs were idle for 40 s: too few workers"));
+        assert!(advice(&[(3, 45)]).starts_with("most CPUs were idle for 42 s: too few workers"));
         assert!(advice(&[(10, 3600), (1, 25)]).contains("only part of the job was parallel"));
     }
 }

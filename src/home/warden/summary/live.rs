@@ -106,7 +106,9 @@ impl Summary {
                 _ => return,
             };
             if job_view::may_view(&viewer) {
-                self.live.viewed_at = Some(Instant::now());
+                if self.live.viewed_at.replace(Instant::now()).is_none() {
+                    self.next_at = self.next_at.min(self.sampled_at + Duration::from_secs(1));
+                }
                 self.traffic.set_enabled(true);
                 let view = JobView {
                     pid: self.root.0,

@@ -8,6 +8,8 @@ use crate::wire::ctl_ext::Resident;
 
 /// The part of the elapsed time from which waiting for memory is the job's obstacle.
 const SIGNIFICANT: f64 = 0.25;
+/// How many seconds a victim of the OOM killer may take to exit.
+const EXIT_SECONDS: f64 = 10.0;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Shortage {
@@ -27,9 +29,9 @@ pub struct MemoryUse {
     is_waiting: bool,
     waited_seconds: f64,
     fatal: Option<Shortage>,
-    /// The last count of OOM kills at home, and for how many samples its increase may find a victim.
+    /// The last count of OOM kills at home, and until when its increase may find a victim.
     oom_kills: Option<u64>,
-    suspicion: u8,
+    suspect_until: Option<f64>,
 }
 
 impl MemoryUse {
@@ -68,17 +70,17 @@ impl MemoryUse {
     }
 
     /// Users cannot read the names of the OOM killer's victims. A kill therefore counts if it was in
-    /// the job's cgroup, and one of the job's processes has ended by the next sample.
-    pub fn on_oom_count(&mut self, count: Option<u64>, has_victim: bool) {
+    /// the job's cgroup, and one of the job's processes ends soon after. `age` is the job's.
+    pub fn on_oom_count(&mut self, age: f64, count: Option<u64>, has_victim: bool) {
         if self.oom_kills.is_some() && count > self.oom_kills {
-            self.suspicion = 2;
+            self.suspect_until = Some(age + EXIT_SECONDS);
         }
         self.oom_kills = count.or(self.oom_kills);
-        if self.suspicion > 0 && has_victim {
+        if self.suspect_until.is_some() && has_victim {
             // A server's report is more precise, and a server can be in the same cgroup.
             self.fatal.get_or_insert(Shortage::KilledAtHome);
         }
-        self.suspicion = self.suspicion.saturating_sub(1);
+        self.suspect_until.take_if(|it| age > *it);
     }
 
     fn raise(&mut self, node: Ipv4Addr, bytes: u64) {
@@ -110,7 +112,9 @@ mod tests {
     fn an_oom_kill_counts_only_if_a_process_ends_with_it() {
         let shortage = |samples: &[(u64, bool)]| {
             let mut memory = MemoryUse::default();
-            (samples.iter()).for_each(|it| memory.on_oom_count(Some(it.0), it.1));
+            for (index, (count, has_victim)) in samples.iter().enumerate() {
+                memory.on_oom_count(20.0 * index as f64, Some(*count), *has_victim);
+            }
             memory.shortage(1.0)
         };
         let killed = Some(Shortage::KilledAtHome);

@@ -115,7 +115,7 @@ impl Summary {
             ron::from_str(&String::from_utf8_lossy(&text)).map_err(io::Error::other)?;
         let now = Instant::now();
         let (cgroups, mut memory) = (Cgroups::of(root.0), MemoryUse::default());
-        memory.on_oom_count(cgroups.oom_kills(), false);
+        memory.on_oom_count(0.0, cgroups.oom_kills(), false);
         let stderr = match tracked::copy_of_descriptor(root.0, 2) {
             Err(error) if request.has_summary() => return Err(error),
             copy => copy.ok().map(File::from),

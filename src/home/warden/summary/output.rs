@@ -15,10 +15,13 @@ use crate::sys::{procfs, socket, terminal};
 
 /// How long a full standard error may delay the end of the job.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Summary {
     /// Writes what was asked for, and lets the parent see the end of the first process.
     pub fn finish(mut self, tree: &Tree, elapsed: Duration) {
+        // The listener hangs up before the process has become a zombie, which shows its status.
+        let _ = socket::wait_readable(&self.pidfd, EXIT_TIMEOUT);
         self.read_times(tree);
         self.read_channels(tree);
         self.record(tree, self.age_at(self.sampled_at)..elapsed.as_secs_f64());

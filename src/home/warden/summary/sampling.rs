@@ -19,11 +19,13 @@ use crate::wire::load::Load;
 const AGE_DIVISOR: u32 = 20;
 pub const MIN_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause is at least this many times as long as the CPU time of a sample. The replies of the hosts
-/// cost less than that time again, so the warden uses under 1% of a CPU.
+/// The pause is at least this many times as long as the CPU time of a sample: by default, for the live
+/// view, and for `--summary`, which must also explain short jobs.
 const COST_FACTOR: u32 = 200;
-/// `--summary` is also asked to explain short jobs.
+const LIVE_COST_FACTOR: u32 = 50;
 const SUMMARY_COST_FACTOR: u32 = 30;
+/// An estimate of what the replies to one probe cost the warden.
+const REPLY_COST: Duration = Duration::from_micros(400);
 
 impl Summary {
     /// `is_held` tells whether shared memory keeps a process from leaving again.
@@ -67,14 +69,15 @@ impl Summary {
         self.watch_for_idle_cpus(tree, &period);
     }
 
-    /// Call after a sample, with the CPU time that all of it has taken.
-    pub fn schedule(&mut self, cost: Duration) {
-        let factor = match self.request.has_summary() {
-            true => SUMMARY_COST_FACTOR,
-            false => COST_FACTOR,
+    /// Call after a sample, with the CPU time that it has taken and the number of its probes.
+    pub fn schedule(&mut self, cost: Duration, probes: u32) {
+        let min_pause = match (self.request.has_summary(), self.live.has_viewers()) {
+            (true, _) => SUMMARY_COST_FACTOR * cost,
+            (false, true) => LIVE_COST_FACTOR * (cost + probes * REPLY_COST),
+            (false, false) => COST_FACTOR * (cost + probes * REPLY_COST),
         };
         let pause = (self.elapsed() / AGE_DIVISOR).clamp(MIN_INTERVAL, MAX_INTERVAL);
-        self.next_at = self.sampled_at + pause.max(factor * cost);
+        self.next_at = self.sampled_at + pause.max(min_pause);
         self.update_report_file();
     }
 
@@ -140,8 +143,8 @@ impl Summary {
         let readings = Vec::from_iter(pids.filter_map(Reading::of));
         let has_exit = self.home_time.update(&readings);
         let has_victim = has_exit || readings.iter().any(|it| it.is_killed);
-        self.memory
-            .on_oom_count(self.cgroups.oom_kills(), has_victim);
+        let (age, kills) = (self.elapsed().as_secs_f64(), self.cgroups.oom_kills());
+        self.memory.on_oom_count(age, kills, has_victim);
         readings
     }
 }

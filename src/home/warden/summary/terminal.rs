@@ -70,10 +70,14 @@ impl Terminal {
         Some((modified, pty::modes(&self.file).ok()?.0))
     }
 
+    fn is_untouched(&self) -> bool {
+        self.mark.is_some() && self.mark == self.state()
+    }
+
     /// Before Linux 6.5, a write to `/dev/tty` leaves the time of the real device unchanged.
     fn is_unused(&self, tree: &Tree) -> bool {
         let fds = || tree.iter().flat_map(|it| procfs::fds(it.pid().0)).flatten();
-        self.mark.is_some() && self.mark == self.state() && fds().all(|it| it.1 != "/dev/tty")
+        self.is_untouched() && fds().all(|it| it.1 != "/dev/tty")
     }
 
     fn advise(&mut self, tree: &Tree) {
@@ -82,7 +86,7 @@ impl Terminal {
             && self.is_unused(tree)
             && self.write(&format!("mosrun: {}\n", printable(text)), Duration::ZERO)
         {
-            self.advised = Some(kind);
+            (self.advised, self.mark) = (Some(kind), self.set_mark());
         }
     }
 
@@ -139,7 +143,9 @@ impl Summary {
         let width = unix::terminal_width(terminal.file.as_raw_fd());
         let text = match width.filter(|it| *it > 0 && terminal.display == Display::Screen) {
             Some(width) => above_cursor(&text, width),
-            None => text,
+            None if terminal.is_untouched() => text,
+            // The cursor may be within a line.
+            None => format!("\n{text}"),
         };
         terminal.write(&text, WRITE_TIMEOUT);
     }

@@ -137,7 +137,7 @@ fn workers(document: &Document, hosts: &[Host], min_top: f64) -> (Chart, f64) {
         sum(hosts, active),
         sum(hosts, |it, at| active(it, at).max(it.workers[at])),
     ];
-    let top = highest(&layers[3]).max(min_top).ceil();
+    let top = highest(&layers[3]).max(min_top);
     let mut chart = new_chart(document, top);
     for ((class, _), values) in STATES.iter().zip(&layers).rev() {
         chart.area(class, values);
@@ -177,7 +177,7 @@ fn overview(document: &Document) -> String {
     ];
     format!(
         r#"<section id="overview">{}{}{}<div class="row"><div></div>{}</div></section>"#,
-        row("Workers", busy_top.to_string(), busy, &states),
+        row("Workers", format!("{busy_top:.0}"), busy, &states),
         row("Memory", bytes(memory_top), memory, &places),
         row("Traffic", bytes(traffic_top) + "/s", traffic, &directions),
         chart::axis(summary.elapsed_seconds),
