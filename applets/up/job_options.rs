@@ -7,9 +7,11 @@ use clap::{Arg, ArgMatches, parser::ValueSource};
 use crate::applets::mosrun;
 
 /// By their IDs in the help of mosrun. Any option that its advice names belongs here.
-const PASSED: [&str; 11] = [
+const PASSED: [&str; 13] = [
     "workers",
     "summary",
+    "report",
+    "quiet",
     "local-counts",
     "m",
     "survive",

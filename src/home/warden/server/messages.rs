@@ -29,7 +29,9 @@ use crate::wire::shortcut::Note;
 fn is_measurement(message: &Incoming<FromHost, FromHostExt>) -> bool {
     matches!(
         message,
-        Incoming::Extension(FromHostExt::RunTimes { .. } | FromHostExt::Size(_))
+        Incoming::Extension(
+            FromHostExt::RunTimes { .. } | FromHostExt::Size(_) | FromHostExt::Blocked { .. }
+        )
     )
 }
 
