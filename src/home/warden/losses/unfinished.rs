@@ -67,8 +67,9 @@ impl Unfinished {
                 .unwrap_or_else(|error| format!("cannot be marked as out of date: {error}"));
             Some(format!("{path} may be incomplete, and {result}"))
         };
-        let files = self.0.extract_if(.., |(owner, _), _| *owner == tool);
-        let files = Vec::from_iter(files);
+        let all = std::mem::take(&mut self.0).into_iter();
+        let (files, others): (Vec<_>, Vec<_>) = all.partition(|it| it.0.0 == tool);
+        self.0.extend(others);
         // In a recursive build, other tools have them too, and may be found lost much later.
         self.0
             .retain(|(_, path), _| !files.iter().any(|it| it.0.1 == *path));
