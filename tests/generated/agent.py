@@ -19,8 +19,8 @@ from program import LOSSES, NETWORK_FAILURES, SLOW_FAILURES
 
 SERVERS = 2, 3
 POLL_SECONDS, IDLE_SECONDS = 0.02, 0.5
-# Longer than the MOS_NETWORK_TIMEOUT that cluster.py sets.
-PAUSE_SECONDS = 12
+# Longer than the MOS_NETWORK_TIMEOUT that cluster.py sets, and the time to notice a stop.
+PAUSE_SECONDS = 16
 # The shortest outage-timeout that mos accepts.
 OUTAGE_SECONDS = 45
 RESTART_SECONDS, RESTART_CHECKS = 2, 10

@@ -123,7 +123,8 @@ class Cluster:
         texts = {name: reply.pop(name) for name in ("stdout", "stderr")}
         for path in work.rglob("[!.]*"):
             name = str(path.relative_to(work))
-            if path.is_file() and name not in program.files and path.suffix != ".pyc":
+            is_ignored = path.suffix.startswith((".pyc", ".incomplete-"))
+            if path.is_file() and name not in program.files and not is_ignored:
                 texts[f"file {name}"] = path.read_text(errors="replace")
         outputs = {name: text.splitlines() for name, text in texts.items()}
         return Outcome(outputs=outputs, **reply)

@@ -74,7 +74,8 @@ def has_reported_loss(program, native, outcome):
     """
     if not (outcome.has_loss and outcome.status and outcome.outputs["stderr"]):
         return False
-    if program.must_finish(lost_names(outcome)):
+    # What cannot continue without a stopped server waits for it.
+    if program.failure == "pause" or program.must_finish(lost_names(outcome)):
         return False
     stdout = outcome.outputs["stdout"]
     if outcome.status != native.status or program.last_line not in stdout:

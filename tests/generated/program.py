@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 # What can happen to a server. It is killed; stopped for a while ("pause"), or for a while
 # and then killed ("hang"); or its packets are dropped for a while ("outage") or for good.
-LOSSES = "kill", "hang", "outage", "cut"
+LOSSES = "kill", "pause", "hang", "outage", "cut"
 NETWORK_FAILURES = "outage", "cut"
 SLOW_FAILURES = "pause", "hang", *NETWORK_FAILURES
 
@@ -26,7 +26,7 @@ class Program:
     options: list
     # The status of a native run. Any other shows a mistake in the script. None permits all.
     status: "int | None"
-    # "none", "pause", or one of LOSSES.
+    # "none", or one of LOSSES.
     failure: str = "none"
     # Variables for both runs, and further ones for the native run. In the values,
     # "{directory}" stands for the working directory, and "{tools}" for the family's tools.

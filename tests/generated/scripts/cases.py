@@ -169,6 +169,8 @@ def meaningless(c):
         and "parallel" in c.wrappers
     ):
         yield "GNU parallel needs ten CPU seconds to start on a server"
+    if c.form == "lines" and c.size == "large":
+        yield "a shell on a server would ask home for each byte"
     if c.remote == "mos" and c.mode in ("plain", "L", "survive"):
         yield "mos places short commands only under -b"
     if c.is_gcc and (c.form != "file" or c.has_limit or c.size != "small"):
@@ -205,8 +207,11 @@ def undefined(c):
         yield "the output of the first attempt would remain, or arrive late"
     if c.retry == "apart" and c.form == "document":
         yield "bash would print the lines of the killed command"
-    loses_builder = c.is_build and c.remote in ("builder", "job")
-    if loses_builder and c.form == "append" and c.moment == "closed":
+    # A command at home goes on while the loss is being noticed.
+    may_be_closed = c.remote == "builder" or (
+        c.remote == "job" and c.moment == "closed"
+    )
+    if c.is_build and c.form == "append" and may_be_closed:
         yield "a lost build's target is found only while it is open; see docs/limits.md"
     if c.recipe in ("unchecked", "lines") and c.context != "plain":
         yield "such a context needs set -e"
