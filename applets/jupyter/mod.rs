@@ -114,7 +114,7 @@ fn start(mos: &OsStr, matches: &ArgMatches, kernel: Vec<OsString>) -> (OsString,
     workers::forget_count();
     let failure = match Client::connect(&Paths::from_env()).map(drop) {
         Ok(()) => {
-            let mut words = vec!["mosrun".into(), "--workers".into()];
+            let mut words = vec!["mosrun".into(), "--workers".into(), "--quiet".into()];
             words.extend(mosrun_option(matches));
             words.push("--".into());
             mosrun::run(&[&words[..], &kernel].concat());
