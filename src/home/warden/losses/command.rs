@@ -35,6 +35,20 @@ pub(super) fn replace_readers(tool: Pid, readers: &[Pid]) {
     }
 }
 
+/// Stops what `list` returns until it returns nothing new. Returns all of them, in that order: a lost
+/// parent may die meanwhile, and its stopped children are then no longer listed.
+fn stop_all(mut list: impl FnMut() -> Vec<Pid>, stop: impl Fn(Pid)) -> Vec<Pid> {
+    let (mut seen, mut all) = (HashSet::new(), Vec::new());
+    loop {
+        let new = Vec::from_iter(list().into_iter().filter(|it| seen.insert(*it)));
+        if new.is_empty() {
+            return all;
+        }
+        new.iter().copied().for_each(&stop);
+        all.extend(new);
+    }
+}
+
 /// Whether the children of `pid` are independent commands: it is `mosrun -S`, or an interactive shell.
 pub(super) fn runs_commands(pid: Pid) -> bool {
     let has_job_control = |it: procfs::ProcStatus| it.ignored & abi::bit(libc::SIGTTOU) != 0;
@@ -121,13 +135,12 @@ impl Command {
         // A process may have exited.
         let send = |pid: &Pid, signal| drop(unix::kill(pid.0, signal));
         // A shell with job control would report the stop of a leader instead of its death.
-        let mut seen = HashSet::<Pid>::from_iter(self.leaders.iter().map(|it| it.0));
-        let mut members = self.members();
-        while members.iter().any(|it| !seen.contains(it)) {
-            let new = members.iter().filter(|it| seen.insert(**it));
-            new.for_each(|it| send(it, libc::SIGSTOP));
-            members = self.members();
-        }
+        let stop = |pid: Pid| {
+            if self.leaders().all(|it| it != pid) {
+                send(&pid, libc::SIGSTOP);
+            }
+        };
+        let members = stop_all(|| self.members(), stop);
         let tools = members.iter().filter(|it| is_build_tool(**it));
         tools.for_each(|it| replace_readers(*it, &members));
         let deadline = Instant::now() + SIGNAL_TIMEOUT;
@@ -149,5 +162,17 @@ impl Command {
                 send(pid, libc::SIGKILL);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stopped_process_is_killed_although_it_becomes_an_orphan() {
+        let mut lists = [vec![1, 2, 3], vec![1, 4], vec![1]].into_iter();
+        let list = || lists.next().unwrap().into_iter().map(Pid).collect();
+        assert_eq!(stop_all(list, drop), [1, 2, 3, 4].map(Pid));
     }
 }
