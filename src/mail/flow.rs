@@ -119,6 +119,11 @@ impl Flow {
         self.read + self.read_there
     }
 
+    /// Grows with each step of the handshake, and with each byte carried.
+    pub(crate) fn progress(&self) -> u64 {
+        self.own as u64 + self.other as u64 + self.carried()
+    }
+
     /// How many bytes have come.
     pub fn received(&self) -> u64 {
         self.read + self.come.len() as u64

@@ -229,6 +229,10 @@ pub fn on_result(
     value: i64,
 ) -> io::Result<ControlFlow<i64, Action>> {
     let (call, mut progress) = (&sent.call, sent.progress);
+    if value > 0 && syscall::sends(call.nr) {
+        let rate = &mut current.fds_mut().get_mut(call.fd()).writes;
+        rate.on_reply(sent.sent_at.elapsed());
+    }
     let home = home_layout(current, call);
     let next = syscall::after(
         &sent.forward,

@@ -34,7 +34,7 @@ pub struct DirectStream {
     pub(super) link: Link,
     /// A hidden fd at home for writing unread data back.
     pub(super) handle: Option<Fd>,
-    /// The time of the last idle check, and the byte count then.
+    /// The time of the last idle check, and the progress then.
     pub(super) last_check: (Instant, u64),
     pub(super) send_at: Option<Instant>,
     /// Until then, input is left in the socket for the guest to read.

@@ -195,16 +195,16 @@ impl Streams {
                 return Ok((may_migrate && !self.keys(owes_data).is_empty())
                     .then_some(MigrationRequest::HOME));
             };
-            let (is_active, end, fd) = self.with(key, |stream| {
+            let (is_active, may_get_data, fd) = self.with(key, |stream| {
                 let (_, before) =
-                    std::mem::replace(&mut stream.last_check, (now, stream.flow.carried()));
-                let is_active = !stream.must_end() && stream.flow.carried() > before;
-                (is_active, stream.ends.own, Fd(stream.ends.fds[0]))
+                    std::mem::replace(&mut stream.last_check, (now, stream.flow.progress()));
+                let is_active = !stream.must_end() && stream.flow.progress() > before;
+                // Until it is open, data at home may be the peer's.
+                let may_get_data = stream.flow.is_open() && stream.ends.own != End::PipeToWrite;
+                (is_active, may_get_data, Fd(stream.ends.fds[0]))
             })?;
             let current = &mut task.current(index);
-            if !is_active
-                || end != End::PipeToWrite && queued_at_home(current, fd, abi::FIONREAD)? > 0
-            {
+            if !is_active || may_get_data && queued_at_home(current, fd, abi::FIONREAD)? > 0 {
                 self.end(current, &[key])?;
             }
         }

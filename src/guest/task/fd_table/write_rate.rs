@@ -9,6 +9,8 @@ const BYTES_PER_WRITE: u64 = 16 << 10;
 const MAX_BACKOFF: u32 = 5;
 /// Writes that are further apart on average gain nothing.
 const SLOW: Duration = Duration::from_millis(10);
+/// A write that takes longer has waited for its reader, and not only for the link.
+const MAX_ROUND_TRIP: Duration = Duration::from_millis(100);
 /// A stream that carries this much resets the backoff.
 const USEFUL_BYTES: u64 = 1 << 20;
 
@@ -32,6 +34,11 @@ impl WriteRate {
         is_quick
     }
 
+    /// The time that a write takes to reach home is what a direct stream saves, so it is no pause.
+    pub(crate) fn on_reply(&mut self, elapsed: Duration) {
+        self.since = self.since.map(|it| it + elapsed.min(MAX_ROUND_TRIP));
+    }
+
     pub fn back_off(&mut self) {
         self.tries = (self.tries + 1).min(MAX_BACKOFF);
     }
@@ -46,6 +53,22 @@ impl WriteRate {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_slow_path_to_home_is_no_reason_to_stay_on_it() {
+        let is_due = |period_ms: u64, wait_ms: u64| {
+            let start = Instant::now() - Duration::from_millis(period_ms * THRESHOLD);
+            let mut writes = WriteRate {
+                since: Some(start),
+                ..WriteRate::default()
+            };
+            (0..THRESHOLD).any(|_| {
+                writes.on_reply(Duration::from_millis(wait_ms));
+                writes.count(1)
+            })
+        };
+        assert!(is_due(25, 25) && !is_due(25, 1) && !is_due(200, 200));
+    }
 
     #[test]
     fn useless_attempts_back_off() {
