@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,6 +16,7 @@ use super::waits::{wait_stopped, zombie_status};
 use super::{Running, Stopped};
 use crate::sys::abi::{EINTR, ERESTARTNOHAND, SYS_CLOSE, SYS_EXIT_GROUP};
 use crate::sys::ids::Pid;
+use crate::sys::job::exit;
 use crate::sys::status::Status;
 use crate::sys::{ancestry, process, procfs, tracked, unix};
 
@@ -207,11 +209,6 @@ impl Guard {
     pub(crate) fn set(&self) {
         arm(self.0.0);
     }
-
-    /// The wait status of the process, if it has ended in the trap.
-    pub(crate) fn status(&self) -> Option<i32> {
-        zombie_status(self.0.0)
-    }
 }
 
 impl Drop for Guard {
@@ -220,6 +217,17 @@ impl Drop for Guard {
         observers().remove(&self.0);
         disarm(self.0.0);
     }
+}
+
+/// The status of a process that has ended. It can be unknown if the process had no trap.
+pub(crate) fn wait_status(Pid(pid): Pid, pidfd: &OwnedFd) -> Option<i32> {
+    // A program that passes a fatal signal on may first make itself undumpable. `/proc` then shows 0.
+    let shown = || {
+        let zombie = procfs::stat(pid).ok().filter(procfs::Stat::is_over)?;
+        // A process that has just been reaped does not count as concealed.
+        (!tracked::is_concealed(pid) && procfs::stat(pid).is_ok()).then_some(zombie.exit_status)
+    };
+    (zombie_status(pid).or_else(shown)).or_else(|| exit::status_of(pidfd))
 }
 
 pub(crate) fn is_essential(pid: Pid) -> bool {

@@ -36,3 +36,17 @@ printf 'target:\n\t(echo 1; until [ -e go ]; do sleep 0.1; done; echo note >&2; 
 start sh -c 'make 2>&1 | tool >/dev/null'; until_ok test -s target; lose
 until_ok grep "Lost communication" said; touch go; ends 137
 [ ! -e target ] || fail "$case: the target is kept: $(cat said)"
+
+# The caller of a build is lost, and the build is not.
+cat >launch <<'END'
+#!/usr/bin/perl
+exec @ARGV unless fork;
+select undef, undef, undef, 0.05 until -s "target";
+syscall 2, $path = "/proc/self/migrate", 0101, 2;
+mkdir "waiting";
+wait;
+END
+chmod +x launch
+printf 'target:\n\techo 1 >$@; sleep 100; echo 2 >>$@\n' >Makefile
+start sh -c 'launch make; ls target'; lose; ends 2
+says "(make) is killed with its descendants: its caller has been lost"

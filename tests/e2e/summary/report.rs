@@ -46,6 +46,8 @@ fn a_failed_job_has_a_report_and_its_command_stays_text() {
         grep -q 'killed by signal 9' out.html && grep -q "'&lt;b&gt;&amp;'" out.html || fail page
         mosrun --report long.json true $(seq 100000) && grep -q '\.\.\."]' long.json || fail long
         mosrun --report elsewhere/out.html rm -r elsewhere 2>&1 | grep -q 'cannot write' || fail late
+        mosrun --report hidden.json perl -e 'syscall 157, 4, 0; exit 3' # PR_SET_DUMPABLE
+        grep -q '"exit_status": *3' hidden.json || fail "undumpable: $(grep -o '"exit_status[^,]*' hidden.json)"
         "#,
     );
 }

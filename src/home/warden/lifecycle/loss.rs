@@ -7,7 +7,7 @@ use crate::config::host_label;
 use crate::home::mover::recovery::Protection;
 use crate::home::warden::Warden;
 use crate::home::warden::losses::{
-    Aftermath, Command, Verdict, incomplete_files, incomplete_task_files,
+    Aftermath, Command, Verdict, Watch, incomplete_files, incomplete_task_files,
 };
 use crate::home::warden::migration::Mover;
 use crate::home::warden::outage::tell_user;
@@ -144,9 +144,14 @@ impl Warden {
 
     /// A watched ancestor of a lost process has exited.
     pub(crate) fn on_writer_exit(&mut self, pid: Pid) {
-        let Some(watch) = self.aftermath.take_watch(pid) else {
-            return;
-        };
+        if let Some(watch) = self.aftermath.take_watch(pid) {
+            self.kill_if_failed(&watch);
+            self.aftermath.end_watch(watch);
+        }
+    }
+
+    fn kill_if_failed(&mut self, watch: &Watch) {
+        let pid = watch.failure.pid;
         let (command, harm) = (&watch.failure.command, watch.failure.harm);
         let who = format!("process {pid} ({})", watch.name);
         let verb = match watch.has_failed() {

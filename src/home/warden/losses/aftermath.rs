@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
+use super::cleanup::Cleanup;
 use super::command::{Command, replace_readers, runs_commands};
 use super::ignored::ObservedMake;
 use super::pipelines::{outputs_read_by, unchecked_output, visible_lineage};
@@ -14,7 +15,7 @@ use super::unfinished::Unfinished;
 use super::waits::Waits;
 use super::watch::{Failure, Harm, Watch};
 use crate::home::mover::recovery::Protection;
-use crate::home::warden::tree::{Process, Tree, children_of, next_scan};
+use crate::home::warden::tree::{Process, Tree, children_of, lineage, next_scan};
 use crate::sys::ids::Pid;
 use crate::sys::ptrace::exit_trap::{self, Guard, OnFailure};
 use crate::sys::timeout::scaled;
@@ -25,8 +26,6 @@ const PERIOD: Duration = Duration::from_secs(1);
 const TRAP_PERIOD: Duration = Duration::from_millis(10);
 /// How long killed recipes get to complete their last write.
 const DEATH_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a killed command's end is hidden while its builds delete their targets.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Aftermath {
     /// The pipes and sockets that the job was started with.
@@ -34,9 +33,7 @@ pub(crate) struct Aftermath {
     watches: Vec<Watch>,
     makes: Vec<ObservedMake>,
     unfinished: Unfinished,
-    terminated: Vec<Command>,
-    /// The traps of killed leaders, and when they expire. A caller could otherwise start the next build too early.
-    hidden: Vec<(Guard, Instant)>,
+    cleanup: Cleanup,
     stalls: Vec<(Command, Stall)>,
     check_at: Instant,
     trap_at: Instant,
@@ -51,8 +48,7 @@ impl Aftermath {
             watches: Vec::new(),
             makes: Vec::new(),
             unfinished: Unfinished::default(),
-            terminated: Vec::new(),
-            hidden: Vec::new(),
+            cleanup: Cleanup::default(),
             stalls: Vec::new(),
             check_at: Instant::now(),
             trap_at: Instant::now(),
@@ -99,7 +95,7 @@ impl Aftermath {
 
     fn on_loss_in_recipe(&mut self, recipe: Pid, tool: Pid, is_at_home: bool) {
         self.unfinished.note(tool, &Command::led_by(&[recipe]));
-        let is_terminated = self.terminated.contains(&Command::led_by(&[tool]));
+        let is_terminated = self.cleanup.is_terminated(tool);
         if is_at_home && !is_terminated && recipes::deletes_if_killed(tool, recipe) {
             if !self.makes.iter().any(|it| it.pid == tool) {
                 self.makes.push(ObservedMake::new(tool));
@@ -109,21 +105,40 @@ impl Aftermath {
         }
     }
 
-    /// If `pid` is make or ninja, or has such descendants that are lost with it, kills their recipes and
-    /// invalidates the files that those were writing. That cannot wait for the descendants' own
-    /// reports, because the caller of `pid` may start the next build. Returns the notices for the user.
+    /// Ends the builds of the lost `pid`, which may be make or ninja itself, and hides its end until
+    /// they have cleaned up: its caller may start the next build. Returns the notices for the user.
+    ///
+    /// The recipes of a tool that is lost with it are killed, and the files that they were writing are
+    /// invalidated. That cannot wait for the tool's own report.
     pub(crate) fn abandon_builds(&mut self, tree: &Tree, pid: Pid) -> Vec<String> {
         let node = |pid| tree.get(pid).and_then(Process::node);
-        let is_lost = |it: Pid| {
-            it == pid
-                || node(it) == node(pid) && !Protection::of(it.0).is_some_and(|it| it.has_point())
+        let is_lost = |it: &Pid| {
+            *it == pid
+                || node(*it) == node(pid) && !Protection::of(it.0).is_some_and(|it| it.has_point())
         };
         let mut tools = Command::led_by(&[pid]).members();
-        tools.retain(|it| is_build_tool(*it) && is_lost(*it));
-        let mut notices = Vec::from_iter(tools.iter().flat_map(|it| self.abandon_build(*it)));
-        if tools.contains(&pid) {
+        tools.retain(|it| is_build_tool(*it));
+        let (lost, mut others): (Vec<_>, Vec<_>) = tools.into_iter().partition(is_lost);
+        // The commands of an interactive shell do not depend on it.
+        others.retain(|tool| {
+            let mut callers = lineage(*tool).skip(1).take_while(|it| *it != pid);
+            !runs_commands(pid) && !callers.any(runs_commands)
+        });
+        self.cleanup.hide_lost(pid, &others);
+        let mut notices = Vec::from_iter(lost.iter().flat_map(|it| self.abandon_build(*it)));
+        if lost.contains(&pid) {
             notices
                 .push("delete any other target that the lost build had begun to write".to_owned());
+        }
+        for tool in others {
+            if !self.cleanup.is_terminated(tool)
+                && let Ok(name) = procfs::comm(tool.0)
+            {
+                notices.push(format!(
+                    "process {tool} ({name}) is killed with its descendants: its caller has been lost"
+                ));
+                self.kill(&Command::led_by(&[tool]));
+            }
         }
         notices
     }
@@ -204,6 +219,11 @@ impl Aftermath {
             .next()
     }
 
+    /// Lets the parent of a watched process see its end, unless that must wait for a build.
+    pub(crate) fn end_watch(&mut self, watch: Watch) {
+        self.cleanup.adopt(watch.failure.pid, watch.trap);
+    }
+
     fn untrapped(&self) -> impl Iterator<Item = (Pid, &Guard)> {
         let watched = self.watches.iter().map(|it| (it.failure.pid, &it.trap));
         let all = watched.chain(self.makes.iter().map(|it| (it.pid, &it.trap)));
@@ -212,9 +232,7 @@ impl Aftermath {
 
     /// `is_busy` tells whether another part of mos is about to trace a process.
     pub(crate) fn set_traps(&mut self, is_busy: impl Fn(Pid) -> bool) {
-        let is_cleaning_up = !self.hidden.is_empty() && self.is_cleaning_up();
-        self.hidden
-            .retain(|(_, end)| is_cleaning_up && Instant::now() < *end);
+        self.cleanup.reveal();
         let mut makes = std::mem::take(&mut self.makes);
         makes.retain(|it| self.is_needed(it));
         self.makes = makes;
@@ -226,7 +244,7 @@ impl Aftermath {
             if is_busy(pid) { TRAP_PERIOD } else { PERIOD }
         };
         let pause = self.untrapped().map(pause).min();
-        let pause = (!self.hidden.is_empty()).then_some(TRAP_PERIOD).or(pause);
+        let pause = self.cleanup.is_hiding().then_some(TRAP_PERIOD).or(pause);
         self.trap_at = Instant::now() + pause.unwrap_or_default();
     }
 
@@ -234,11 +252,6 @@ impl Aftermath {
     fn is_needed(&self, make: &ObservedMake) -> bool {
         self.watches.iter().any(|it| it.failure.pid == make.pid)
             || make.has_recipes() && tracked::alive(make.pid.0)
-    }
-
-    fn is_cleaning_up(&self) -> bool {
-        let is_running = |it: &Command| !it.members().is_empty();
-        self.terminated.iter().any(is_running)
     }
 
     pub(crate) fn kill(&mut self, command: &Command) {
@@ -250,17 +263,8 @@ impl Aftermath {
         makes
             .filter(|it| it.command == *command || members.contains(&it.pid))
             .for_each(ObservedMake::release);
-        if members.iter().any(|it| is_build_tool(*it)) || self.is_cleaning_up() {
-            let is_watched = |pid| self.watches.iter().any(|it| it.failure.pid == pid);
-            let is_free =
-                |it: &Pid| members.contains(it) && !is_build_tool(*it) && !is_watched(*it);
-            for leader in Vec::from_iter(command.leaders().filter(is_free)) {
-                let trap = Guard::new(leader, None);
-                trap.set();
-                self.hidden.push((trap, Instant::now() + CLEANUP_TIMEOUT));
-            }
-        }
-        command.kill(&mut self.terminated);
+        let is_watched = |pid| self.watches.iter().any(|it| it.failure.pid == pid);
+        self.cleanup.kill(command, &members, is_watched);
         self.watches
             .retain(|it| !it.failure.command.is_among(&members));
         self.stalls.retain(|it| it.0 != *command);
@@ -272,7 +276,7 @@ impl Aftermath {
         // A trap also hides the end of make from its parent, so it must not outlast its purpose.
         let is_urgent = |it: &ObservedMake| it.ignores_failure() || !self.is_needed(it);
         let urgent = self.makes.iter().any(is_urgent).then_some(self.created_at);
-        let has_trap_work = self.untrapped().next().is_some() || !self.hidden.is_empty();
+        let has_trap_work = self.untrapped().next().is_some() || self.cleanup.is_hiding();
         urgent.or(has_trap_work.then_some(self.trap_at).or(check))
     }
 

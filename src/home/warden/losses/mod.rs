@@ -2,6 +2,7 @@
 //! A new warden starts without this knowledge.
 
 mod aftermath;
+mod cleanup;
 mod command;
 mod ignored;
 mod outputs;
@@ -22,6 +23,7 @@ pub(super) use self::aftermath::Aftermath;
 pub(super) use self::command::Command;
 pub(super) use self::outputs::{incomplete_files, incomplete_task_files};
 pub(super) use self::stall::Verdict;
+pub(super) use self::watch::Watch;
 use crate::config::links::LinksConf;
 use crate::config::{Paths, read_ports, rejoin};
 use crate::home::warden::link::HostId;

@@ -5,7 +5,6 @@ use std::{fmt, io};
 
 use super::command::Command;
 use crate::sys::ids::{Fd, Pid};
-use crate::sys::job::exit;
 use crate::sys::ptrace::exit_trap::{self, OnFailure};
 use crate::sys::{process, procfs, tracked};
 
@@ -92,15 +91,7 @@ impl Watch {
 
     /// This can be unknown if the process had no trap, as when it had another tracer.
     pub(crate) fn has_failed(&self) -> Option<bool> {
-        let Pid(pid) = self.failure.pid;
-        // A program that passes a fatal signal on may first make itself undumpable. `/proc` then shows 0.
-        let shown = || {
-            let zombie = procfs::stat(pid).ok().filter(procfs::Stat::is_over)?;
-            // A process that has just been reaped does not count as concealed.
-            (!tracked::is_concealed(pid) && procfs::stat(pid).is_ok()).then_some(zombie.exit_status)
-        };
-        let status =
-            (self.trap.status().or_else(shown)).or_else(|| exit::status_of(&self.pidfd))?;
+        let status = exit_trap::wait_status(self.failure.pid, &self.pidfd)?;
         // After SIGPIPE, the reader has had all that it wanted.
         let is_harmless = matches!(status, 0 | libc::SIGPIPE)
             || self.failure.is_harmless_if_killed && libc::WIFSIGNALED(status);

@@ -11,7 +11,7 @@ use crate::home::summary::Format;
 use crate::home::warden::tree::Tree;
 use crate::sys::launch::plain;
 use crate::sys::ptrace::exit_trap;
-use crate::sys::{procfs, socket, terminal};
+use crate::sys::{socket, terminal};
 
 /// How long a full standard error may delay the end of the job.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -35,8 +35,8 @@ impl Summary {
             }
         };
         if let Some(mut writer) = self.writer.take() {
-            let zombie = procfs::stat(self.root.0).ok().filter(procfs::Stat::is_over);
-            let state = zombie.map_or(State::Ended, |it| State::of_wait_status(it.exit_status));
+            let status = exit_trap::wait_status(self.root, &self.pidfd);
+            let state = status.map_or(State::Ended, State::of_wait_status);
             let document = self.document(state, report);
             if let Err(error) = writer.finish(&document) {
                 let file = writer.file.path().display();
