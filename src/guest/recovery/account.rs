@@ -11,7 +11,7 @@ use crate::sys::run_times::RunTimes;
 use crate::sys::{process, tracked};
 
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-/// The load of a node is measured only when something was slow, and at most this often. For home, that
+/// The load of a node is measured only when something was slow or for a loan, and at most this often. For home, that
 /// takes a request.
 const LOAD_INTERVAL: Duration = Duration::from_secs(1);
 const LOAD_ROUND_TRIPS: u32 = 200;
@@ -86,16 +86,23 @@ impl Account {
             elapsed: now.2 - before.2,
             bytes: self.bytes - self.earlier_bytes,
         };
-        if self.is_paused() && self.measure_at <= now.2 && self.budget.needs_run_times(work) {
-            let cpu_ns = tracked::cpu_ns(current.pid()).unwrap_or(0);
-            if (self.budget).on_run_times(RunTimes::of_process(current.pid().0, cpu_ns)) {
-                self.measure_at = now.2 + LOAD_INTERVAL;
-            }
+        if self.is_paused() && self.budget.needs_run_times(work) {
+            self.measure_load(current);
         }
         let cost = self.budget.cost_of(work, self.is_paused());
         self.budget.charge(Instant::now(), cost - self.spent);
         self.spent = cost;
         cost
+    }
+
+    fn measure_load(&mut self, current: &Current) {
+        let now = Instant::now();
+        if self.measure_at <= now {
+            let cpu_ns = tracked::cpu_ns(current.pid()).unwrap_or(0);
+            if (self.budget).on_run_times(RunTimes::of_process(current.pid().0, cpu_ns)) {
+                self.measure_at = now + LOAD_INTERVAL;
+            }
+        }
     }
 
     /// Times a request that sends `bytes` to the journal.
@@ -154,13 +161,14 @@ impl Account {
 
     fn borrow(&mut self, current: &mut Current, loan: Cost) -> io::Result<()> {
         let mode = (self.priority == Priority::Background).into();
-        let start = Instant::now();
+        self.measure_load(current);
+        let (loan, start) = (self.budget.job_cost(loan), Instant::now());
         let reply = current.deputy().ask_warden(BUDGET, mode, loan.pack())?;
         self.budget.on_request(Sample::new(0, start.elapsed()));
         // The stub keeps what it can do, even if its warden is being restarted.
         self.budget.has_job.get_or_insert(reply >= 0);
         let granted = Cost::unpack(reply.max(0) as u64);
-        self.budget.on_loan(granted);
+        self.budget.on_job_loan(granted);
         self.pause = match granted.min(loan) == loan {
             true => Duration::ZERO,
             false => (2 * self.pause).clamp(MAX_PAUSE / 8, MAX_PAUSE),

@@ -2,7 +2,7 @@
 //!
 //! Under `--workers`, a process earns little by itself and borrows the rest from its job, whose
 //! warden also accounts for the link. Costs are computed from CPU time, requests and bytes, so that a
-//! busy CPU does not make points look expensive.
+//! busy CPU does not make points look expensive. A process counts elapsed time, and its job CPU time.
 
 use std::time::{Duration, Instant};
 
@@ -24,6 +24,7 @@ const IMPLIED_SHARE: f64 = 0.1;
 const OWN_SHARE: f64 = 0.02;
 /// The share of a CPU that a process gets is measured over at least this much runnable time.
 const MIN_RUNNABLE_NS: u64 = 20_000_000;
+const MIN_CPU_SHARE: f64 = 0.1;
 /// A pause counts with this part of its real length if that is more, but only up to this multiple of its
 /// computed cost: the process may have been stopped.
 const TOLERATED_DELAY: f64 = 3.0;
@@ -193,18 +194,21 @@ impl Budget {
         // The waits of a thread are forgotten when it exits.
         let runnable = ran + times.wait_ns.saturating_sub(self.run_times.wait_ns);
         if runnable >= MIN_RUNNABLE_NS {
-            (self.cpu_share, self.run_times) = (ran as f64 / runnable as f64, times);
+            self.cpu_share = (ran as f64 / runnable as f64).max(MIN_CPU_SHARE);
+            self.run_times = times;
         }
         runnable >= MIN_RUNNABLE_NS
     }
 
-    /// How fast the process earns credit, relative to one that has a CPU to itself. A pause is weighted
-    /// with this, so that pauses may take the same part of the elapsed time at any load.
-    fn earning_rate(&self) -> f64 {
-        match self.borrows() {
-            true => (OWN_SHARE + (IMPLIED_SHARE - OWN_SHARE) * self.cpu_share) / IMPLIED_SHARE,
-            false => 1.0,
-        }
+    /// What the job is charged for a loan. On a busy node, the process takes longer to earn the job a
+    /// second, and gets correspondingly more for one: points may take the same part of its time at any load.
+    pub fn job_cost(&self, loan: Cost) -> Cost {
+        Cost::new(loan.time * self.cpu_share, loan.link)
+    }
+
+    /// The inverse of [`Budget::job_cost`].
+    pub fn on_job_loan(&mut self, cost: Cost) {
+        self.on_loan(Cost::new(cost.time / self.cpu_share, cost.link));
     }
 
     /// Whether a pause for this work shows that the node may be busy, or the node was busy before.
@@ -225,7 +229,8 @@ impl Budget {
             return Cost::new(work.cpu.as_secs_f64(), link);
         }
         let time = work.cpu.as_secs_f64() + link + work.requests as f64 * self.link.round_trip();
-        let delayed = self.earning_rate() * work.elapsed.as_secs_f64() / TOLERATED_DELAY;
+        // In the rest of its pause, it would have waited for a CPU anyway.
+        let delayed = self.cpu_share * work.elapsed.as_secs_f64() / TOLERATED_DELAY;
         Cost::new(delayed.clamp(time, MAX_DELAY_FACTOR * time), link)
     }
 
@@ -249,11 +254,6 @@ impl Budget {
 
     /// Usual points fit the budget if they are this far apart.
     pub fn affordable_interval(&self) -> Duration {
-        Duration::from_secs_f64(self.usual_time() / self.share() / self.earning_rate())
-    }
-
-    /// A gap ends after a pause of this length. Load does not extend it, since a gap is unprotected.
-    pub fn gap_pause(&self) -> Duration {
         Duration::from_secs_f64(self.usual_time() / self.share())
     }
 
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_on_a_busy_server_is_weighted_like_the_income() {
+    fn a_pause_on_a_busy_server_counts_with_the_share_of_a_cpu() {
         let mut budget = Budget::new(Mode::Implied, Instant::now());
         let work = Work {
             cpu: ms(2),
@@ -400,7 +400,7 @@ mod tests {
         };
         assert!(budget.needs_run_times(work));
         // With a whole CPU, the delay has another cause, such as a slow disk at home.
-        for (cpu_ms, cost) in [(1000, 0.01), (250, 0.004), (0, 0.002), (1000, 0.01)] {
+        for (cpu_ms, cost) in [(1000, 0.01), (250, 0.0025), (0, 0.002), (1000, 0.01)] {
             run_for(&mut budget, cpu_ms);
             assert!((budget.cost_of(work, true).time - cost).abs() < 1e-9);
         }
@@ -408,14 +408,18 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_is_recognized_although_load_spreads_it() {
-        let mut budget = Budget::new(Mode::Implied, Instant::now());
-        let (earlier, pause) = (budget.clone(), budget.gap_pause());
-        assert_eq!(budget.affordable_interval(), pause);
-        run_for(&mut budget, 250);
-        budget.refund(earlier);
-        assert_eq!(budget.affordable_interval(), ms(25));
-        assert_eq!(budget.gap_pause(), pause);
+    fn points_may_take_a_tenth_of_the_time_at_any_load() {
+        for cpu_ms in [1000, 500, 250, 100] {
+            let mut budget = laptop(Mode::Implied);
+            let earlier = budget.clone();
+            run_for(&mut budget, cpu_ms);
+            budget.refund(earlier);
+            let earned = Cost::new((IMPLIED_SHARE - OWN_SHARE) * ms(cpu_ms).as_secs_f64(), 0.0);
+            budget.on_job_loan(earned);
+            assert!((budget.job_cost(budget.credit).time - earned.time).abs() < 1e-9);
+            budget.earn(budget.since + ms(1000));
+            assert!((budget.credit.time - 0.1).abs() < 1e-9, "{cpu_ms}");
+        }
     }
 
     #[test]

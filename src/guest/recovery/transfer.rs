@@ -78,7 +78,7 @@ impl Protection {
         cpu: &CpuAccount,
     ) -> io::Result<bool> {
         if let Some(gap) = &mut self.gap {
-            return Ok(gap.is_over(Instant::now(), self.account.budget.gap_pause()));
+            return Ok(gap.is_over(Instant::now(), self.account.budget.affordable_interval()));
         }
         self.account.begin(current, Priority::Background);
         let result = self.step(current, mm, cpu);
