@@ -29,7 +29,7 @@ QUOTA_BLOCKS = 301
 # What shells and wrappers say about a killed child. ninja copies it to standard output.
 COMPLAINT = re.compile(
     r"Killed|^Terminated$|(terminated|killed) by signal|Broken pipe|^mosrun: Lost communication|^$"
-    r"|line \d+: +\d+ Done "
+    r"|(^|line \d+:) +\d+ Done "
     r"|^(gcc|collect2): fatal error|^compilation terminated|^tool: write: Input/output"
 )
 
