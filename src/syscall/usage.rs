@@ -143,7 +143,7 @@ pub(crate) fn peak_address(nr: u64, args: &[u64; 6]) -> Option<u64> {
         nr::WAITID => args[4],
         _ => return None,
     };
-    rusage.checked_add(RU_MAXRSS)
+    rusage.checked_add(RU_MAXRSS).filter(|_| rusage != 0)
 }
 
 /// Raises `ru_maxrss` in the answer of call `nr` to a remote peak of `kb` KiB.

@@ -57,7 +57,7 @@ impl CpuAccount {
         CpuAccount {
             pid: task.pid(),
             system: SystemTime::default(),
-            peak: Peak::default(),
+            peak: Peak::new(task.pid()),
             clock: CpuClock::new(task.pid().0),
             earlier_ns: task.image().journey.cpu_away_ns,
             reported_ns: 0,
@@ -78,6 +78,7 @@ impl CpuAccount {
     pub fn on_fork(&self, child: &Task, fork: &Fork) -> CpuAccount {
         let mut account = self.on_reuse(child);
         account.children = self.children.on_fork(fork);
+        self.peak.add_child(child.home_pid(), &account.peak);
         // A vfork child must not write to its parent's vDSO.
         if !child.is_vfork_child() {
             account.cache = self.cache.on_fork(child.pid());
@@ -86,9 +87,8 @@ impl CpuAccount {
     }
 
     pub fn on_exec(&mut self, task: &Task) -> CpuAccount {
-        self.peak.sample(self.pid);
         CpuAccount {
-            peak: self.peak,
+            peak: self.peak.on_exec(task.pid()),
             reported_ns: self.reported_ns,
             report_at: self.report_at,
             system: std::mem::take(&mut self.system),
@@ -169,7 +169,7 @@ impl CpuAccount {
         if ns > self.reported_ns {
             self.reported_ns = ns;
             task.control().send(&FromHost::Cpu { pid, ns });
-            self.peak.report(self.pid, task);
+            self.peak.report(task);
         }
     }
 
@@ -189,15 +189,16 @@ impl CpuAccount {
     pub fn report_final(&mut self, current: &mut Current) -> io::Result<()> {
         self.report_system_time(current)?;
         let was_expected = current.control().was_expected();
-        if was_expected && self.peak.report(self.pid, current) {
+        if was_expected && self.peak.report(current) {
             self.report(current);
         } else {
             self.reported_ns = self.remote_ns();
-            let peak = self.peak.sample(self.pid);
+            let peak = self.peak.sample();
             current
                 .deputy()
                 .ask_warden_with_peak(USED, 0, self.reported_ns, peak)?;
         }
+        self.peak.mark_final();
         current.collect_signals()
     }
 
@@ -232,7 +233,7 @@ impl CpuAccount {
             .reduce(TcpCounters::plus);
         task.control()
             .try_send(&FromHostExt::Traffic(traffic.unwrap_or_default()));
-        self.peak.report(self.pid, task);
+        self.peak.report(task);
         task.control().send(&FromHost::Left {
             pid,
             cpu_ns,
@@ -278,8 +279,12 @@ impl CpuAccount {
         if self.reported_ns > 0 || !task.control().is_unannounced() {
             return false;
         }
-        let (time, peak_kb) = (self.sample(), self.peak.sample(self.pid));
-        self.children
-            .leave_with_parent(task.home_pid(), Used { time, peak_kb })
+        let (time, peak_kb) = (self.sample(), self.peak.sample());
+        let used = Used { time, peak_kb };
+        let is_left = self.children.leave_with_parent(task.home_pid(), used);
+        if is_left {
+            self.peak.mark_final();
+        }
+        is_left
     }
 }

@@ -61,7 +61,7 @@ impl CpuAccount {
             .write(query.output(&call.args).0, &entry.bytes)
             .ok()?;
         if call.nr == abi::SYS_GETRUSAGE && whose != Whose::Children {
-            let peak = self.peak.cached(self.pid);
+            let peak = self.peak.cached();
             usage::raise_peak(call.nr, &call.args, peak, &current.memory()).ok()?;
         }
         Some(entry.result())
@@ -75,15 +75,22 @@ impl CpuAccount {
         result: i64,
     ) -> io::Result<()> {
         let Syscall { nr, args, .. } = *call;
+        let mut child = None;
         if matches!(nr, abi::SYS_WAIT4 | abi::SYS_WAITID) {
             self.cache.clear();
             self.children.on_wait(result);
+            child = usage::waited_child(nr, &args, result, &current.memory());
+        }
+        if let Some(child) = child
+            && let Some(peak) = self.peak.on_wait(current, Pid(child))?
+        {
+            // The program may have unmapped its buffer.
+            let _ = usage::raise_peak(nr, &args, peak, &current.memory());
         }
         let Some(whose) = usage::whose(nr, &args, current.home().pid) else {
             return Ok(());
         };
         let (memory, fetched_at) = (current.memory(), Instant::now());
-        let child = usage::waited_child(nr, &args, result, &memory);
         let own = match (whose, child) {
             (Whose::Of(pid), _) => CpuTime::new(ask_warden(current, OF_PROCESS, Pid(pid))?, 0),
             (Whose::Waited, Some(child)) => {
@@ -141,7 +148,7 @@ impl CpuAccount {
                 if self.earlier_ns > 0 {
                     self.peak.fetch_earlier(current, OF_PROCESS)?;
                 }
-                Ok(self.peak.cached(self.pid))
+                Ok(self.peak.cached())
             }
         }
     }

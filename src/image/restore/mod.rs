@@ -248,6 +248,10 @@ impl GuestBuilder {
         builder.seize()?;
         builder.open_watch(device)?;
         builder.clear_and_map(&meta.program, arena.map(Arena::range))?;
+        // Its peak resident size is still that of mos, which `ru_maxrss` must not show.
+        if let Err(error) = std::fs::write(format!("/proc/{}/clear_refs", builder.empty.pid), "5") {
+            log::debug!("cannot reset the peak size of a guest: {error}");
+        }
         Ok(builder)
     }
 

@@ -51,9 +51,13 @@ int main(int argc, char **argv) {
     // A child does not inherit the peaks of mosrun.
     if (fork()) return wait(NULL) < 0;
     go(atoi(argv[argc - 1]));
+    child("exit", 1);
     if (!fork()) use(8), _exit(0);
     wait(NULL);
     expect_of(RUSAGE_CHILDREN, "short child", 8);
+    // These are often reaped before home has heard of them.
+    for (int i = 0; i < 8; i++) child("signal", 10);
+    expect_of(RUSAGE_CHILDREN, "killed children", 10);
     child("exit", 40), child("exec", 16), child("return", 24), child("signal", 32);
     expect_of(RUSAGE_CHILDREN, "children", 40);
     use(16), expect_of(RUSAGE_SELF, "remote", 16);
