@@ -25,6 +25,7 @@ mod kills;
 mod lanes;
 mod large;
 mod libraries;
+mod losses;
 mod mail;
 mod mospipe;
 mod moves;

@@ -172,6 +172,9 @@ impl Warden {
             self.kill_command(&make, why);
         }
         self.trap_watched();
+        self.aftermath.resume_recipes(|tool| {
+            self.outages.describe(tool).is_some() || self.probes.describe(tool).is_some()
+        });
         let remote_ns = |pid| self.cpu_times.remote_ns(pid);
         for (command, verdict) in self.aftermath.check(&self.tree, remote_ns) {
             match verdict {

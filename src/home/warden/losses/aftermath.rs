@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use super::cleanup::Cleanup;
 use super::command::{Command, replace_readers, runs_commands};
 use super::ignored::ObservedMake;
+use super::paused::Paused;
 use super::pipelines::{outputs_read_by, unchecked_output, visible_lineage};
 use super::programs::{is_build_tool, is_shell};
 use super::recipes;
@@ -33,6 +34,7 @@ pub(crate) struct Aftermath {
     watches: Vec<Watch>,
     makes: Vec<ObservedMake>,
     unfinished: Unfinished,
+    paused: Paused,
     cleanup: Cleanup,
     stalls: Vec<(Command, Stall)>,
     check_at: Instant,
@@ -48,6 +50,7 @@ impl Aftermath {
             watches: Vec::new(),
             makes: Vec::new(),
             unfinished: Unfinished::default(),
+            paused: Paused::default(),
             cleanup: Cleanup::default(),
             stalls: Vec::new(),
             check_at: Instant::now(),
@@ -87,10 +90,33 @@ impl Aftermath {
                 }
             }
         }
+        self.pause_recipes(tree, &lineage);
         self.follow(Command::of(tree, pid));
         // Its children leave the command, but can keep its pipes open.
         self.follow(Command::led_by(&Vec::from_iter(children_of(pid))));
         own.into_iter().next()
+    }
+
+    /// `lineage` is the lost process and its ancestors.
+    fn pause_recipes(&mut self, tree: &Tree, lineage: &[Pid]) {
+        let node = |pid| tree.get(pid).and_then(Process::node);
+        for pair in lineage.windows(2).filter(|it| is_build_tool(it[1])) {
+            let (recipe, tool) = (pair[0], pair[1]);
+            // A stopped process can be given no exit trap, and a stopped tool would not report its loss.
+            let must_run = |pid: Pid| {
+                lineage.contains(&pid)
+                    || self.watches.iter().any(|it| it.failure.pid == pid)
+                    || is_build_tool(pid)
+            };
+            if node(tool).is_some_and(|it| node(lineage[0]).is_none_or(|lost| lost == it)) {
+                self.paused.add(tool, &Command::led_by(&[recipe]), must_run);
+            }
+        }
+    }
+
+    /// `is_silent` tells whether the node of a process is unreachable, or does not respond.
+    pub(crate) fn resume_recipes(&mut self, is_silent: impl Fn(Pid) -> bool) {
+        self.paused.resume(is_silent);
     }
 
     fn on_loss_in_recipe(&mut self, recipe: Pid, tool: Pid, is_at_home: bool) {
@@ -144,7 +170,8 @@ impl Aftermath {
     }
 
     fn abandon_build(&mut self, pid: Pid) -> Vec<String> {
-        let recipes = Command::led_by(&Vec::from_iter(children_of(pid)));
+        let recipes = Vec::from_iter(children_of(pid).chain(self.paused.of(pid)));
+        let recipes = Command::led_by(&recipes);
         let mut writers = recipes.members();
         writers.retain(|it| !is_build_tool(*it));
         self.unfinished.note(pid, &recipes);
@@ -272,7 +299,7 @@ impl Aftermath {
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let is_idle = self.stalls.is_empty() && self.watches.is_empty() && self.makes.is_empty();
-        let check = (!is_idle).then_some(self.check_at);
+        let check = (!is_idle || !self.paused.is_empty()).then_some(self.check_at);
         // A trap also hides the end of make from its parent, so it must not outlast its purpose.
         let is_urgent = |it: &ObservedMake| it.ignores_failure() || !self.is_needed(it);
         let urgent = self.makes.iter().any(is_urgent).then_some(self.created_at);

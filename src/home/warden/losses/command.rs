@@ -37,7 +37,7 @@ pub(super) fn replace_readers(tool: Pid, readers: &[Pid]) {
 
 /// Stops what `list` returns until it returns nothing new. Returns all of them, in that order: a lost
 /// parent may die meanwhile, and its stopped children are then no longer listed.
-fn stop_all(mut list: impl FnMut() -> Vec<Pid>, stop: impl Fn(Pid)) -> Vec<Pid> {
+pub(super) fn stop_all(mut list: impl FnMut() -> Vec<Pid>, stop: impl Fn(Pid)) -> Vec<Pid> {
     let (mut seen, mut all) = (HashSet::new(), Vec::new());
     loop {
         let new = Vec::from_iter(list().into_iter().filter(|it| seen.insert(*it)));

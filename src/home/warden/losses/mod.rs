@@ -6,6 +6,7 @@ mod cleanup;
 mod command;
 mod ignored;
 mod outputs;
+mod paused;
 mod pipelines;
 mod programs;
 mod recipes;
