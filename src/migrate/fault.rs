@@ -78,6 +78,9 @@ const SHARING_POINTS: &[&str] = &[
     "libraries.receive",
 ];
 
+/// The handover is final, but the previous owner's channels are still open.
+pub(crate) const OWNED_POINT: &str = "target.owned";
+
 /// The target has closed the previous owner's channels.
 pub const RELEASED_POINT: &str = "target.released";
 
@@ -183,6 +186,7 @@ pub fn point(name: &'static str) -> io::Result<()> {
             SAVE_POINTS,
             &[
                 LINK_POINT,
+                OWNED_POINT,
                 RELEASED_POINT,
                 STASH_OPEN_POINT,
                 STASH_POINT,

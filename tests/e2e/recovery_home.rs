@@ -71,6 +71,21 @@ fn a_failed_departure_does_not_shorten_a_write() {
     }
 }
 
+/// With its previous channel still open, the mover would wait for ever.
+#[test]
+fn a_host_may_die_before_it_has_released_the_mover() {
+    let text = r#"
+        cat >job <<'END'
+sub fds { join " ", glob "/proc/$$/fd/*" }
+$before = fds;
+syscall 2, $path = "/proc/self/migrate", 0101, 2;
+print fds eq $before ? "same" : fds;
+END
+        found=$(timeout 120 mosrun perl job) && [ "$found" = same ] || fail "status $?: $found"
+        "#;
+    faulty("mos-host/target.owned:die", &script(text));
+}
+
 #[test]
 fn a_process_without_free_fds_is_recovered() {
     let text = r#"

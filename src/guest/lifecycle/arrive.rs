@@ -327,21 +327,19 @@ fn create_task(
 /// died.
 fn take_ownership(task: &mut Task, is_onward: bool) -> io::Result<()> {
     fault::point("target.start")?;
-    if task.can_roll_back() {
-        // The stubs remember their spare fds, and close them if this host dies first.
-        task.first().deputy().settle_all()?;
-        rollback::on_arrival(task)?;
-    } else {
+    let can_roll_back = task.can_roll_back();
+    if !can_roll_back {
         rollback::extend_timeouts(&mut task.first())?;
-        if !task.is_single_threaded() {
-            task.first().deputy().settle_all()?;
-            // Some threads must never roll back without the others.
-            task.first().deputy().commit()?;
-        }
-        for thread in task.threads_mut() {
-            thread.deputy_mut().disable_fallback()?;
-        }
     }
+    // The stubs remember their spare fds, and close them if this host dies first.
+    task.first().deputy().settle_all()?;
+    if can_roll_back {
+        rollback::on_arrival(task)?;
+    } else if !task.is_single_threaded() {
+        // Some threads must never roll back without the others.
+        task.first().deputy().commit()?;
+    }
+    fault::point(fault::OWNED_POINT)?;
     if is_onward {
         rollback::on_onward_migration(&mut task.first())?;
     }
