@@ -1,7 +1,7 @@
 //! What others at home notice of mos: who starts a program, who adopts its orphans, who watches or writes its files.
 
-use crate::support::scripts;
 use crate::support::scripts::playground;
+use crate::support::{Scratch, require, scripts};
 
 /// Batch systems and the first processes of containers adopt orphans, and may wait until no child is left.
 #[test]
@@ -182,6 +182,34 @@ fn the_memory_of_an_away_process_is_read_as_it_is() {
         wait $p || fail "it has ended with $?"
         "#,
     );
+}
+
+/// The warden may be waiting for that exec, and would then never serve the page fault.
+#[test]
+fn an_exec_does_not_wait_for_a_stashed_page() {
+    let script = r#"
+        cat >execs.py <<'END'
+import ctypes, mmap, os, time
+page, old = mmap.mmap(-1, 4096, mmap.MAP_PRIVATE), bytearray(b"old" * 1000000)
+head = (ctypes.c_long * 3).from_buffer(page)
+head[0] = ctypes.addressof(head)
+ctypes.CDLL(None).syscall(273, head, ctypes.c_long(24))  # set_robust_list
+open("at", "w").close()
+while os.path.exists("at"): time.sleep(0.05)
+os.execv("/bin/true", ["true"])
+END
+        mosrun /usr/bin/python3 execs.py & p=$!
+        until_ok test -e at; whole=$(size); move $p 2; until_ok is_aside; rm at
+        wait $p || fail "it has ended with $?"
+        ! grep "was accessed at home" $MOS_LOG_FILE || fail "the exec has waited"
+        "#;
+    if require::root() {
+        let scratch = Scratch::new("exec");
+        let log = scratch.path().join("log");
+        let variables = [("MOS_LOG", "info"), ("MOS_LOG_FILE", log.to_str().unwrap())];
+        let options = ["-n", "2", "--no-balance"];
+        scripts::with_all(&variables, &options, &format!("{READER}{script}"));
+    }
 }
 
 /// A debugger sees the deputy at first, and its process when that has gone on.

@@ -47,6 +47,8 @@ impl Guest {
             &forward::home_layout(current, call),
         );
         if matches!(plan, Plan::Forward(_)) {
+            // The kernel reads the robust list, and a warden that waits for the exec serves no page fault.
+            self.mm.unstash(current)?;
             self.ipc.mailboxes().park_for_exec(current)?;
             self.cpu.report_children(current)?;
             if current.thread_mut().exec_by().is_none() {
