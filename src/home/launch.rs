@@ -14,7 +14,9 @@ use crate::home::habits;
 use crate::home::interface::{INSIDE, PRIVATE, Settings};
 use crate::home::mover::start::no_way;
 use crate::home::private::{self, Directories};
-use crate::home::program::{Announcement, implies_survive, is_parent_of_workers};
+use crate::home::program::{
+    Announcement, BUILD_TOOLS, has_name, implies_survive, is_parent_of_workers,
+};
 use crate::home::program::{WORKERS, of_32_bits};
 use crate::home::{bound, filter, interception, mark, summary};
 use crate::sys::abi::EHOSTDOWN;
@@ -298,7 +300,7 @@ fn resolve(
 ) -> io::Result<Option<Ipv4Addr>> {
     let name = match &options.start {
         Location::Home => return Ok(None),
-        Location::Best if has_workers(options) => {
+        Location::Best if has_workers(options) || is_build(options) => {
             if options.needmem.is_some() {
                 best(options, needs, Starter::Nobody, client)?;
             }
@@ -417,6 +419,11 @@ fn inside(options: &Options) -> io::Result<()> {
         interface_open(name, 1, i64::from(number)).map_err(not_started)?;
     }
     Ok(())
+}
+
+fn is_build(options: &Options) -> bool {
+    let program = options.program.first();
+    program.is_some_and(|it| has_name(&it.to_string_lossy(), &BUILD_TOOLS))
 }
 
 /// The commands of a list are placed themselves.

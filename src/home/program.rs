@@ -82,6 +82,17 @@ pub(crate) fn implies_survive() -> bool {
     IMPLIES_SURVIVE.load(Ordering::Relaxed)
 }
 
+/// Only these know their unfinished targets, so mos never chooses to run them where they can be lost.
+pub(crate) const BUILD_TOOLS: [&str; 3] = ["make", "gmake", "ninja"];
+
+/// Whether the file at `path` has one of `names`. Packages add suffixes, as in `zsh-5.9` and `ninja-build`.
+pub(crate) fn has_name(path: &str, names: &[&str]) -> bool {
+    let name = path.rsplit('/').next().unwrap_or_default();
+    let stem = name.trim_end_matches(|it: char| it.is_ascii_digit() || ".-".contains(it));
+    let stem = stem.trim_end_matches("-static").trim_end_matches("-build");
+    names.contains(&stem.trim_start_matches('-'))
+}
+
 /// A program whose defaults for a cluster cannot be set in the environment of the whole job.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tool {

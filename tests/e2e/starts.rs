@@ -404,3 +404,18 @@ fn few_descriptors_are_enough() {
         "#;
     scripts::playground(2, script);
 }
+
+#[test]
+fn make_starts_at_home_although_that_is_busy() {
+    scripts::placing(
+        &["-n", "2", "--cpus", "0"],
+        r#"
+        needs make; cd $MOSIX_ROOT
+        mosrun -L sh -c 'while :; do :; done' & all=$!
+        is_busy() { [ "$(mosbestnode -nu)" != 1 ]; }
+        until_ok is_busy
+        printf 'all:\n\t@mosps | grep -q "^ *$$PPID .* here  *here "\n' >Makefile
+        mosrun -b make || fail "make has left"
+        "#,
+    );
+}

@@ -1,5 +1,6 @@
 //! Recognizes the programs whose reaction to a killed child is known.
 
+use crate::home::program::{BUILD_TOOLS, has_name};
 use crate::sys::ids::Pid;
 use crate::sys::procfs;
 
@@ -26,23 +27,15 @@ fn name(pid: Pid) -> String {
     }
 }
 
-/// Packages add suffixes, as in `zsh-5.9` and `ninja-build`.
-fn is_one_of(pid: Pid, names: &[&str]) -> bool {
-    let name = name(pid);
-    let stem = name.trim_end_matches(|it: char| it.is_ascii_digit() || ".-".contains(it));
-    let stem = stem.trim_end_matches("-static").trim_end_matches("-build");
-    names.contains(&stem.trim_start_matches('-'))
-}
-
 pub(super) fn is_shell(pid: Pid) -> bool {
-    is_one_of(pid, &SHELLS)
+    has_name(&name(pid), &SHELLS)
 }
 
 pub(super) fn is_make(pid: Pid) -> bool {
-    is_one_of(pid, &["make", "gmake"])
+    has_name(&name(pid), &["make", "gmake"])
 }
 
 /// These delete their unfinished targets on `SIGTERM`.
 pub(super) fn is_build_tool(pid: Pid) -> bool {
-    is_one_of(pid, &["make", "gmake", "ninja"])
+    has_name(&name(pid), &BUILD_TOOLS)
 }

@@ -17,6 +17,7 @@ use self::state::State;
 use crate::config::{read_text, save};
 use crate::home::habits::{Prospect, WORTHWHILE};
 use crate::home::program::Tool;
+use crate::home::program::{BUILD_TOOLS, has_name};
 use crate::home::warden::exec::ToolExec;
 use crate::home::warden::placement::WORKER_MS;
 use crate::home::warden::placement::names::name;
@@ -182,7 +183,7 @@ impl Sampler {
             .is_some_and(|it| state.awaits_trial(it))
     }
 
-    /// Whether `pid` has workers or, under `--workers`, is still the only process that computes.
+    /// Whether `pid` has workers, is make or ninja or, under `--workers`, is still the only process that computes.
     pub(crate) fn is_coordinator(&self, pid: Pid) -> bool {
         let state = self.state();
         let Some(sample) = state.running.get(&pid) else {
@@ -198,6 +199,7 @@ impl Sampler {
         let is_serving = || sample.used().seconds < sample.seconds_at_fork + MAX_SERVING_SECONDS;
         match sample.has_children {
             _ if sample.is_helper => true,
+            _ if has_name(&String::from_utf8_lossy(&sample.program), &BUILD_TOOLS) => true,
             true => (sample.has_pool || sample.forked_at.is_some()) && is_serving(),
             // If it left between two pools, it would fork the next one on a single node.
             false if state.trials.is_some() && sample.has_pool && is_serving() => true,
