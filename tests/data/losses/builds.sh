@@ -50,3 +50,10 @@ chmod +x launch
 printf 'target:\n\techo 1 >$@; sleep 100; echo 2 >>$@\n' >Makefile
 start sh -c 'launch make; ls target'; lose; ends 2
 says "(make) is killed with its descendants: its caller has been lost"
+
+# The script is killed for its cut output, and with it the subshell whose failure would end the build.
+echo '{ cat <(tool) >target; echo end; } | cat' >recipe.sh
+printf 'rule run\n command = bash -e recipe.sh\nbuild target: run input\n' >build.ninja
+rm -f target; start ninja; until_ok test -s target; lose; wait $p
+says "(ninja) is killed with its descendants: process [0-9]* (bash) must be killed"
+[ ! -e target ] || fail "$case: the target is kept: $(cat said)"

@@ -202,6 +202,16 @@ impl Warden {
     }
 
     pub(super) fn kill_command(&mut self, command: &Command, why: &str) {
+        // ninja keeps the target of a recipe whose end it has seen.
+        while let Some(watch) = self.aftermath.take_watch_among(&command.members()) {
+            let (failure, name) = (&watch.failure, &watch.name);
+            let why = format!(
+                "process {} ({name}) must be killed, and {}",
+                failure.pid, failure.harm
+            );
+            self.kill_command(&failure.command, &why);
+            self.aftermath.end_watch(watch);
+        }
         let files = incomplete_files(&self.tree, &command.members());
         self.report_on(
             command,

@@ -246,6 +246,16 @@ impl Aftermath {
             .next()
     }
 
+    /// A watch of one of `members`, whose death would require that more than them be killed.
+    pub(crate) fn take_watch_among(&mut self, members: &[Pid]) -> Option<Watch> {
+        let is_wider = |Watch { failure, .. }: &mut Watch| {
+            members.contains(&failure.pid)
+                && !failure.is_harmless_if_killed
+                && !failure.command.is_among(members)
+        };
+        self.watches.extract_if(.., is_wider).next()
+    }
+
     /// Lets the parent of a watched process see its end, unless that must wait for a build.
     pub(crate) fn end_watch(&mut self, watch: Watch) {
         self.cleanup.adopt(watch.failure.pid, watch.trap);
