@@ -7,7 +7,7 @@ use clap::Command;
 
 use crate::applets::cluster;
 use crate::applets::common::{fail, parse};
-use crate::config::{MosrunConf, Paths};
+use crate::config::{MosrunConf, Paths, joining};
 use crate::home::bound;
 use crate::home::summary::Cpus;
 use crate::wire::again::with_mosd;
@@ -71,8 +71,22 @@ pub fn count(needs_mb: Option<u32>, portable: Option<bool>) -> io::Result<Cpus> 
                 cpus.without_memory += all - usable(load);
             }
         }
-        Ok(cpus)
+        Ok(joining::planned_cpus(&Paths::from_env()).map_or(cpus, |it| as_planned(cpus, it)))
     })
+}
+
+/// The count in a cluster that machines join. Those to come are taken to be like the present ones.
+fn as_planned(present: Cpus, planned: u32) -> Cpus {
+    let remote = match (planned, present.remote + present.without_memory) {
+        (0, _) => present.remote,
+        (_, 0) => planned,
+        (_, all) => (u64::from(planned) * u64::from(present.remote) / u64::from(all)) as u32,
+    };
+    Cpus {
+        home: u32::from(remote == 0),
+        remote,
+        ..present
+    }
 }
 
 fn incompatible_nodes(client: &mut Client, needs_all: bool) -> io::Result<Vec<Nodes>> {

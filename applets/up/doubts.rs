@@ -95,7 +95,7 @@ pub fn log_in(
 }
 
 /// A word as a shell needs it.
-fn quoted(word: &OsString) -> String {
+pub fn quoted(word: &OsString) -> String {
     let word = word.to_string_lossy();
     let is_plain = |c: char| c.is_alphanumeric() || "/._-+@=:,%".contains(c);
     match !word.is_empty() && word.chars().all(is_plain) {

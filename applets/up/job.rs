@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use libc::{SIGALRM, SIGURG, SIGXCPU};
 
+use super::link::Link;
 use super::protocol::Request;
 use super::setup::{self, Node, Options};
 use super::slurm::{self, Allocation};
@@ -33,7 +34,12 @@ pub const KEYBOARD_SIGNALS: [i32; 2] = [SIGINT, SIGQUIT];
 
 /// `words` are the arguments of `mosrun --workers`. Returns the exit status.
 pub fn run(options: &Options, words: &[OsString]) -> i32 {
-    match run_on_cluster(options, words) {
+    exit_status(leave_job().and_then(|()| run_on_cluster(options, words)))
+}
+
+/// Reports an error, and imitates a death by SIGINT.
+pub fn exit_status(result: io::Result<ExitStatus>) -> i32 {
+    match result {
         Ok(status) => {
             // A shell ends a loop only if the command was terminated by the signal.
             if status.signal() == Some(SIGINT) {
@@ -49,7 +55,8 @@ pub fn run(options: &Options, words: &[OsString]) -> i32 {
     }
 }
 
-fn run_on_cluster(options: &Options, words: &[OsString]) -> io::Result<ExitStatus> {
+/// Fails within a job of mos, and otherwise removes what such a job has left in the environment.
+pub fn leave_job() -> io::Result<()> {
     if interface_open("needmem", 0, 0).is_ok() {
         return Err(io::Error::other(
             "this process already runs in a cluster; run the command without mos up",
@@ -57,6 +64,10 @@ fn run_on_cluster(options: &Options, words: &[OsString]) -> io::Result<ExitStatu
     }
     // A Slurm job may have inherited the count of the job that submitted it.
     workers::forget_count();
+    Ok(())
+}
+
+fn run_on_cluster(options: &Options, words: &[OsString]) -> io::Result<ExitStatus> {
     let kept = Paths::from_env();
     if options.hosts.is_empty() && !slurm::is_in_job() && kept.secret().exists() {
         return run_on_kept(&kept, options, words);
@@ -67,11 +78,8 @@ fn run_on_cluster(options: &Options, words: &[OsString]) -> io::Result<ExitStatu
         .then(Allocation::enter)
         .transpose()?;
     let mut nodes = without_stdout(|| setup::temporary(options, allocation))?;
-    let status = execute(&mut nodes, words);
-    let remaining = nodes[0].link.ask(&Request::AwaitJobs).unwrap_or_default();
-    if !remaining.is_empty() {
-        eprintln!("mos up: killing the processes that outlived the command: {remaining}");
-    }
+    let status = execute_on(&mut nodes, words);
+    await_jobs(&nodes[0].link);
     // Node 1 is first, so that it does not report the others as lost.
     drop(nodes.remove(0));
     std::thread::scope(|scope| {
@@ -80,6 +88,14 @@ fn run_on_cluster(options: &Options, words: &[OsString]) -> io::Result<ExitStatu
         }
     });
     status
+}
+
+/// Call before node 1 is removed.
+pub fn await_jobs(home: &Link) {
+    let remaining = home.ask(&Request::AwaitJobs).unwrap_or_default();
+    if !remaining.is_empty() {
+        eprintln!("mos up: killing the processes that outlived the command: {remaining}");
+    }
 }
 
 /// Becomes the command, and returns only if mosrun does.
@@ -108,17 +124,15 @@ fn without_stdout<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     result
 }
 
-fn execute(nodes: &mut [Node], words: &[OsString]) -> io::Result<ExitStatus> {
-    let mut signals = SignalFd::new(&[&SIGNALS[..], &[SIGCHLD]].concat())?;
+/// Blocks the signals that [`execute`] handles.
+pub fn block_signals() -> io::Result<SignalFd> {
+    SignalFd::new(&[&SIGNALS[..], &[SIGCHLD]].concat())
+}
+
+fn execute_on(nodes: &mut [Node], words: &[OsString]) -> io::Result<ExitStatus> {
     let paths = nodes[0].link.facts.paths();
-    let mut mosrun = mosrun(&paths);
-    spawn::with_signal_mask(&mut mosrun, signals.before());
-    with_initial_dispositions(&mut mosrun);
-    spawn::dies_with_us(&mut mosrun, SIGKILL);
-    let mut command = mosrun.args(words).spawn()?;
-    let mut group = GroupSignals::new();
     let mut running = Vec::from_iter(nodes);
-    loop {
+    execute(&paths, words, block_signals()?, || {
         running.retain_mut(|Node { member, link }| {
             let Some(why) = link.failure() else {
                 return true;
@@ -128,6 +142,24 @@ fn execute(nodes: &mut [Node], words: &[OsString]) -> io::Result<ExitStatus> {
             let _ = control::report_lost(&paths, member.address);
             false
         });
+    })
+}
+
+/// Runs the command on the node of `paths`, and calls `on_signal` whenever a child may have exited.
+pub fn execute(
+    paths: &Paths,
+    words: &[OsString],
+    mut signals: SignalFd,
+    mut on_signal: impl FnMut(),
+) -> io::Result<ExitStatus> {
+    let mut mosrun = mosrun(paths);
+    spawn::with_signal_mask(&mut mosrun, signals.before());
+    with_initial_dispositions(&mut mosrun);
+    spawn::dies_with_us(&mut mosrun, SIGKILL);
+    let mut command = mosrun.args(words).spawn()?;
+    let mut group = GroupSignals::new();
+    loop {
+        on_signal();
         if let Some(status) = command.try_wait()? {
             return Ok(status);
         }

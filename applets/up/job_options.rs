@@ -36,8 +36,14 @@ pub fn args() -> Vec<Arg> {
         .collect()
 }
 
+/// The arguments of mosrun, if there is a command.
+pub fn with_command(matches: &ArgMatches) -> Option<Vec<OsString>> {
+    let command = matches.try_get_many::<OsString>("COMMAND").ok()??;
+    Some(words(matches).into_iter().chain(command.cloned()).collect())
+}
+
 /// The given options as arguments of mosrun. They keep their order, since one may undo another.
-pub fn words(matches: &ArgMatches) -> Vec<OsString> {
+fn words(matches: &ArgMatches) -> Vec<OsString> {
     let (args, mut words) = (args(), Vec::new());
     let is_given = |id: &&str| matches.value_source(id) == Some(ValueSource::CommandLine);
     let given = matches.ids().map(|it| it.as_str()).filter(is_given);

@@ -49,12 +49,22 @@ pub struct Link {
 
 impl Link {
     pub fn local(scope: Scope) -> io::Result<Link> {
+        Link::start_local(scope, scope == Scope::Temporary)
+    }
+
+    /// Like [`Link::local`], for an agent that must outlive the terminal.
+    pub fn detached(scope: Scope) -> io::Result<Link> {
+        Link::start_local(scope, true)
+    }
+
+    fn start_local(scope: Scope, is_detached: bool) -> io::Result<Link> {
         let stderr = unix::memfd(c"stderr")?;
         let mut agent = Command::new("/proc/self/exe");
         // Not "mos", so that the agent can clean up after `pkill -f "mos up"`.
         agent.arg0("mos-agent").args(arguments(scope)).arg(HOME);
-        if scope == Scope::Temporary {
+        if is_detached {
             spawn::in_new_session(&mut agent);
+            spawn::with_signal_mask(&mut agent, unix::SignalMask::empty());
         }
         Link::new(Session::spawn(agent.stderr(stderr.try_clone()?))?, stderr)
     }

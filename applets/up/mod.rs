@@ -5,6 +5,7 @@
 //! install or remove a node. A host is listed before anything is installed on it and stays listed
 //! until it is clean, so an interrupted command can be repeated. With a command to run (`job`), the
 //! nodes last only as long as their agents, which srun may start instead of ssh (`slurm`).
+//! Machines can also connect to node 1 by themselves (`join`).
 
 mod agent;
 mod doubts;
@@ -12,6 +13,7 @@ mod encryption;
 mod interface;
 mod job;
 mod job_options;
+mod join;
 mod link;
 mod login;
 mod ports;
@@ -138,6 +140,8 @@ fn hosts(help: &'static str) -> Arg {
 
 pub fn command_up() -> Command {
     without_command()
+        .args(join::args())
+        .group(join::home_group())
         .args(job_options::args())
         .arg(
             Arg::new("COMMAND")
@@ -152,7 +156,9 @@ pub fn command_up() -> Command {
   mos up beta gamma -- python3 job.py  Use two more machines for one command
   mos up -- python3 job.py             In sbatch or salloc: use the job's nodes
   mos up beta gamma                    Keep a cluster until mos down
-  mos up -- python3 job.py             Outside Slurm: use that cluster",
+  mos up -- python3 job.py             Outside Slurm: use that cluster
+  mos up --sbatch '-t 60 -c 32' --jobs 4 -- python3 job.py
+                                       From a login node: submit jobs as needed",
         )
 }
 
@@ -286,6 +292,9 @@ pub fn run_up(args: &[OsString]) -> i32 {
         if scope == Scope::Personal {
             refuse_in_mrc_job()?;
         }
+        if let Some(result) = join::kept::describe(&scope.paths()?, hosts) {
+            return result.map(|()| true);
+        }
         let rejoin = matches.get_one::<String>("rejoin").map(|it| it == "yes");
         setup::run(
             scope,
@@ -343,9 +352,10 @@ fn run(
         .unwrap_or_default()
         .cloned()
         .collect();
-    if let Ok(Some(words)) = matches.try_get_many::<OsString>("COMMAND") {
-        let mut words = Vec::from_iter(words.cloned());
-        words.splice(..0, job_options::words(&matches));
+    if let Some(status) = join::run(&matches) {
+        return status;
+    }
+    if let Some(words) = job_options::with_command(&matches) {
         return job::run(&options(&hosts, &matches), &words);
     }
     let locked = scope.paths().and_then(|_| scope.lock());

@@ -13,7 +13,7 @@ use super::roster::Member;
 
 /// Below the ephemeral range.
 const PERSONAL: Range<u16> = 20_000..30_000;
-const ATTEMPTS: usize = 20;
+pub const ATTEMPTS: usize = 20;
 
 #[derive(Clone, Copy)]
 pub enum Port {
@@ -119,6 +119,6 @@ impl Port {
 }
 
 /// Not derived from the uid, which is the same on most personal machines.
-fn random() -> u16 {
+pub fn random() -> u16 {
     PERSONAL.start + (unix::random_u64() % PERSONAL.len() as u64) as u16
 }

@@ -98,6 +98,8 @@ pub enum Request {
     AwaitJobs,
     /// Installs this build, and starts, restarts or reloads mosd.
     Start,
+    /// Ends mosd. Its link process exits when it has delivered everything.
+    Stop,
     /// Has a running mosd reread its files.
     Reload,
     /// Makes the commands available in the user's `PATH`.

@@ -410,8 +410,8 @@ impl Setup {
                 Ok(note) => show(member, &note),
                 Err(why) => self.report(&member.host, &why),
             }
-            if let Ok(Some(advice)) = verify::cpu_advice(&self.paths, member.address) {
-                show(member, &advice);
+            if let Ok(Some(lack)) = verify::cpu_lack(&self.paths, member.address) {
+                show(member, &lack.advice("mosrun --portable"));
             }
         }
         let healthy = verify::doctor(&self.paths)?;

@@ -6,6 +6,7 @@ use std::env;
 use std::io::{self, IsTerminal};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::time::Duration;
 
 use super::link::{PROGRAM_TIMEOUT, report_delay, waiting_for};
 use super::protocol::Resources;
@@ -104,6 +105,46 @@ impl Allocation {
             .exec();
         Err(io::Error::other(Error::Spawn("srun", error)))
     }
+}
+
+/// What the job of this process has on this machine.
+pub struct Share {
+    pub job: String,
+    pub resources: Resources,
+    pub elapsed: Duration,
+    pub time_limit: Option<Duration>,
+}
+
+impl Share {
+    /// `None` outside a job, and on a machine that is not one of its nodes.
+    pub fn read() -> io::Result<Option<Share>> {
+        let (Ok(id), Ok(own)) = (env::var(JOB_ID), env::var("SLURMD_NODENAME")) else {
+            return Ok(None);
+        };
+        let read = || {
+            let details = scontrol(&["--details", "show", "job", &id])?;
+            let job = running_job(&details, &id)?;
+            let time = |key| field(job, key).and_then(parse_time);
+            let host = read_hosts(job)?.into_iter().find(|it| it.name == own);
+            Ok::<_, Error>(host.map(|host| Share {
+                job: id.clone(),
+                resources: host.resources,
+                elapsed: time("RunTime=").unwrap_or_default(),
+                time_limit: time("TimeLimit="),
+            }))
+        };
+        read().map_err(io::Error::other)
+    }
+}
+
+/// Parses `[DAYS-]HOURS:MINUTES:SECONDS`.
+fn parse_time(text: &str) -> Option<Duration> {
+    let (days, clock) = text.split_once('-').unwrap_or(("0", text));
+    let parts = [days].into_iter().chain(clock.split(':'));
+    let parts: Vec<u32> = parts.map(|it| it.parse().ok()).collect::<Option<_>>()?;
+    let [days, hours, minutes, seconds] = <[u32; 4]>::try_from(parts).ok()?.map(u64::from);
+    let minutes = (days * 24 + hours) * 60 + minutes;
+    Some(Duration::from_secs(minutes * 60 + seconds))
 }
 
 impl Host {
@@ -278,6 +319,13 @@ mod tests {
         for text in ["", "4(x2", "4,", "x", "1(x99999999999)"] {
             assert_eq!(parse_counts(text), None, "{text}");
         }
+    }
+
+    #[test]
+    fn times_may_have_days() {
+        let seconds = ["00:02:05", "2-01:00:00", "UNLIMITED", "5"].map(parse_time);
+        let expected = [Some(125), Some(176_400), None, None];
+        assert_eq!(seconds.map(|it| it.map(|it| it.as_secs())), expected);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::io;
 use super::link::{Link, parallel};
 use super::protocol::{Peaks, Request};
 use super::roster::{FIRST, Member, Roster};
-use super::{Scope, login};
+use super::{Scope, join, login};
 
 type Node = (Member, Link);
 
@@ -58,6 +58,7 @@ pub fn run(scope: Scope, hosts: &[String], force: bool) -> io::Result<bool> {
     }
     complete &= !roster.remote().any(leaves);
     if hosts.is_empty() && complete {
+        join::kept::stop(&scope.paths()?, force)?;
         warn(&local.facts.hostname, &local.ask(&Request::Remove)?);
         match roster.get(FIRST) {
             Some(member) => println!("{member}: removed"),

@@ -93,28 +93,34 @@ pub fn doctor(paths: &Paths) -> io::Result<bool> {
     Ok(healthy)
 }
 
-/// Says which jobs need `--portable` to use `node`, if any do.
-pub fn cpu_advice(paths: &Paths, node: Ipv4Addr) -> io::Result<Option<String>> {
+/// Which jobs need `--portable` to use a node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum CpuLack {
+    Baseline,
+    Avx512,
+}
+
+impl CpuLack {
+    /// `option` is how the user asks for portability.
+    pub fn advice(self, option: &str) -> String {
+        let cause = match self {
+            CpuLack::Baseline => "its CPU lacks basic features of this one, so all jobs",
+            CpuLack::Avx512 => "its CPU lacks AVX-512, so jobs with numpy, BLAS or PyTorch",
+        };
+        format!("{cause} need \"{option}\", which may change rounding")
+    }
+}
+
+pub fn cpu_lack(paths: &Paths, node: Ipv4Addr) -> io::Result<Option<CpuLack>> {
     let mut client = client(paths)?;
     let FromMosd::Common { here, .. } = client.ask(&ToMosd::Common)? else {
         return Err(cluster::unexpected());
     };
     let (baseline, mut numerical) = (Needs::baseline(&here), Needs::baseline(&here));
     numerical.require_if_relevant(AVX512_CORE);
-    for (needs, cause) in [
-        (
-            baseline,
-            "its CPU lacks basic features of this one, so all jobs",
-        ),
-        (
-            numerical,
-            "its CPU lacks AVX-512, so jobs with numpy, BLAS or PyTorch",
-        ),
-    ] {
+    for (needs, lack) in [(baseline, CpuLack::Baseline), (numerical, CpuLack::Avx512)] {
         if client.nodes_lacking(needs)?.iter().any(|it| it.0 == node) {
-            return Ok(Some(format!(
-                "{cause} need \"mosrun --portable\", which may change rounding"
-            )));
+            return Ok(Some(lack));
         }
     }
     Ok(None)

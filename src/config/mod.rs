@@ -6,6 +6,7 @@ pub(crate) mod down_nodes;
 pub mod freeze;
 pub(crate) mod gpus;
 mod hosts;
+pub(crate) mod joining;
 pub mod journal;
 mod limits;
 mod lines;

@@ -76,7 +76,8 @@ fn parse(text: &str, file: &Path) -> Result<Duration, ConfigError> {
     Ok(timeout.unwrap_or(DEFAULT))
 }
 
-fn duration(text: &str) -> Option<Duration> {
+/// A number with one of the units `s`, `m` and `h`.
+pub(crate) fn duration(text: &str) -> Option<Duration> {
     let mut units = [('s', 1), ('m', 60), ('h', 3600)].into_iter();
     let (count, unit) = units.find_map(|(name, unit)| Some((text.strip_suffix(name)?, unit)))?;
     let seconds = count.trim_end().parse::<u64>().ok()?.checked_mul(unit)?;

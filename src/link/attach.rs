@@ -1,11 +1,13 @@
-//! Carriers over ssh. Both ends pass their pipes to their link process, so nothing copies the data.
+//! Carriers that other processes open, as over ssh. They pass their fds to the link process, so
+//! nothing copies the data.
 
 use std::io::{self, IsTerminal, Read, Seek};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, TcpStream};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::process::{Child, Command};
 use std::time::Duration;
 
+use super::carrier;
 use super::control::{Control, Failure, Request};
 use crate::config::Paths;
 use crate::ssh::sharing::{self, Master};
@@ -25,6 +27,12 @@ fn pass(paths: &Paths, fds: &[BorrowedFd<'_>], node: Option<Ipv4Addr>) -> io::Re
         .try_for_each(|fd| control.send(&Request::Fd, Some(*fd)))?;
     control.send(&Request::Attach(node), None)?;
     Ok(control)
+}
+
+/// Makes a carrier of an accepted connection from which nothing has been read.
+pub(crate) fn accepted(paths: &Paths, stream: &TcpStream) -> io::Result<()> {
+    carrier::tune(stream)?;
+    pass(paths, &[stream.as_fd()], None).map(drop)
 }
 
 /// Logs in to `host` and makes the session the carrier for `node`. With `may_prompt`, ssh can ask

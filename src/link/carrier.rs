@@ -68,11 +68,15 @@ pub struct Transport {
     ssh: Option<OwnedFd>,
 }
 
+pub fn tune(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    outage::limit_backoff(stream);
+    outage::set_timeout(stream, std::time::Duration::ZERO)
+}
+
 impl Transport {
     pub fn tcp(stream: TcpStream) -> io::Result<Transport> {
-        stream.set_nodelay(true)?;
-        outage::limit_backoff(&stream);
-        outage::set_timeout(&stream, std::time::Duration::ZERO)?;
+        tune(&stream)?;
         Transport::new(stream.into(), None, None)
     }
 

@@ -22,6 +22,7 @@ use crate::sys::unix;
 use cluster::Settings;
 pub use daemon::Options;
 use daemon::Side;
+pub(crate) use diagnosis::bandwidth::measure as measure_bandwidth;
 pub use diagnosis::diagnose;
 use net::outgoing;
 pub use policy::read_report;

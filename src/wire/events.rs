@@ -46,6 +46,9 @@ pub(crate) enum Event {
     /// The requirements of the process in a warden's next `ToMosd::Starts`. It has them only if
     /// mosd has answered `CpuModels`, and sends them on its own connection.
     NextStartNeeds(Cpu),
+    /// From the node's owner: sends the guests to other servers, as far as they fit. The answer is
+    /// a `FromMosd::Lasts` that tells whether any is migrating.
+    Disperse,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -6,3 +6,14 @@ use crate::support::up::expect;
 fn a_cluster_is_created_extended_and_removed() {
     expect("basic", &["created", "extended", "removed"]);
 }
+
+#[test]
+fn machines_join_and_leave_by_themselves() {
+    let lines = [
+        "the secret is required",
+        "two nodes share a machine",
+        "a node leaves, and its number is reused",
+        "nothing is left",
+    ];
+    expect("join", &lines);
+}

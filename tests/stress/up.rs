@@ -1,7 +1,7 @@
 //! `mos up` and `mos down` with unusual hosts and failures.
 
 use crate::support::require;
-use crate::support::up::expect;
+use crate::support::up::{expect, expect_long};
 
 #[test]
 fn unusual_hosts_work_and_bad_ones_are_reported() {
@@ -202,4 +202,19 @@ fn the_nodes_use_the_chosen_interface() {
         "no other network is used",
     ];
     expect("interface", &lines);
+}
+
+#[test]
+fn a_job_outlives_the_nodes_that_join() {
+    let lines = [
+        "guests move to other nodes",
+        "without a node they are frozen",
+        "mosd is restarted",
+        "Ctrl-C ends a frozen job",
+        "computing at home is reported",
+        "a killed node is reported",
+        "a node without a home ends",
+        "a kept cluster is removed",
+    ];
+    expect_long("turnover", &[], &lines);
 }

@@ -28,6 +28,36 @@ fn a_command_is_spread_over_an_allocation() {
     }
 }
 
+fn expect_with_sbatch(part: &str, lines: &[&str]) {
+    if require::root() && require::tools(&["slurmctld", "slurmd", "sbatch", "munged"]) {
+        up::expect_long("sbatch", &[("PART", part)], lines);
+    }
+}
+
+#[test]
+fn jobs_are_submitted_as_they_are_needed() {
+    let lines = [
+        "failures are reported",
+        "Ctrl-C cancels the jobs",
+        "work begins with the first job",
+        "idle jobs are released and requested again",
+        "a cluster is kept",
+    ];
+    expect_with_sbatch("requests", &lines);
+}
+
+#[test]
+fn processes_outlive_the_time_limits_of_jobs() {
+    let lines = [
+        "successors take over",
+        "workers wait for a late one",
+        "a cancelled job is replaced",
+        "the CPU hours are kept",
+        "a single process leaves the login node",
+    ];
+    expect_with_sbatch("limits", &lines);
+}
+
 /// With SLURM itself, where root has it (`slurm-wlm`).
 #[test]
 fn jobs_of_slurm_leave_nothing() {

@@ -156,6 +156,7 @@ impl Agent {
             Request::Start => {
                 return daemon.start(&commands::install(self.scope, paths, manifest)?);
             }
+            Request::Stop => daemon.kill()?,
             Request::Reload => daemon.reload()?,
             Request::LinkCommands => return commands::link_into_path(paths),
             Request::Listen => network::listen(paths, manifest, &daemon)?,

@@ -107,6 +107,7 @@ impl EventLog {
             Event::IncompatibleNodes
             | Event::NodesLacking(_)
             | Event::CpuModels
+            | Event::Disperse
             | Event::NextStartNeeds(_) => {}
             Event::BatchStarted { node, command } => {
                 let part = node.map_or(Part::Local, |node| Part::Caller { node });

@@ -13,6 +13,7 @@ impl Scheduler {
         sites.retain(|site| site.cluster == 0);
         let mut guests = Vec::from_iter(self.processes.iter().map(|(pid, it)| (*pid, it.1)));
         guests.retain(|(_, it)| it.cluster == 0 && it.home != cx.cluster.address());
+        guests.retain(|(pid, _)| !self.migrations.values().any(|it| it == pid));
         guests.sort_by(|a, b| b.1.memory.total_cmp(&a.1.memory));
         for (pid, guest) in guests {
             if let Some(at) = self.balancer.refuge(cx.cluster.address(), &guest, &sites) {
@@ -23,5 +24,9 @@ impl Scheduler {
             }
         }
         self.take_actions()
+    }
+
+    pub fn is_migrating(&self) -> bool {
+        !self.migrations.is_empty()
     }
 }

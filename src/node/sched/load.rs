@@ -70,6 +70,7 @@ impl Scheduler {
     pub(super) fn own_site(&self, cx: Context) -> Site {
         let mut site = Site::new(cx.cluster.address(), &self.load(cx));
         site.most = freeze::threshold(cx.cluster.config(), &site);
+        self.login.adjust(&mut site);
         site
     }
 
@@ -132,6 +133,11 @@ impl Scheduler {
         });
         let mut sites = Vec::from_iter(sites);
         self.balancer.pools.correct(&mut sites, self.time(now));
+        if self.login.exists() {
+            let own = Site::new(cluster.address(), &self.meter.load(self.workload.running()));
+            self.login.observe(sites.iter().chain([&own]));
+            sites.iter_mut().for_each(|it| self.login.adjust(it));
+        }
         sites
     }
 }

@@ -11,6 +11,7 @@ mod features;
 mod freeze;
 mod fresh_loads;
 mod load;
+mod login;
 mod meter;
 mod placement;
 mod probes;
@@ -39,6 +40,7 @@ use features::CpuFeatures;
 use freeze::Freezing;
 pub use freeze::create_freeze_file;
 use fresh_loads::FreshLoads;
+use login::Login;
 use meter::Meter;
 use placement::Placements;
 use probes::Probes;
@@ -74,6 +76,7 @@ pub struct Scheduler {
     fresh_loads: FreshLoads,
     traffic: Traffic,
     meter: Meter,
+    login: Login,
     features: CpuFeatures,
     workload: Workload,
     workers: Workers,
@@ -108,6 +111,7 @@ impl Scheduler {
             fresh_loads: FreshLoads::default(),
             traffic: Traffic::default(),
             meter: Meter::new(config.speed, options.cpus, options.memory),
+            login: Login::new(&config.paths),
             features: CpuFeatures::new(config),
             workload: Workload::default(),
             workers: Workers::default(),

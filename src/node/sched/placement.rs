@@ -242,7 +242,11 @@ impl Scheduler {
                 ..process
             };
             let is_deterred = self.deterred.contains(&request.client);
-            let here = capacity::home_for(Pid::from_arg(process.id), Site { running, ..site });
+            let mut here = capacity::home_for(Pid::from_arg(process.id), Site { running, ..site });
+            if self.login.is(here.node) {
+                // It then gets only the workers for which no server has the memory.
+                here.most = 0.0;
+            }
             let others = &request.candidates;
             Some(
                 self.balancer

@@ -8,7 +8,9 @@ use crate::node::clients::{ClientId, Message, is_trusted};
 use crate::node::events::log_admin;
 use crate::node::net;
 use crate::node::policy::Goal;
-use crate::wire::control::{Admin, Mode};
+use crate::wire::control::{Admin, FromMosd, Mode};
+
+const NOT_TRUSTED: &str = "permission denied: only the super-user of this node can do that";
 
 impl Server {
     pub(super) fn admin(&mut self, client: ClientId, uid: u32, request: Admin) {
@@ -31,10 +33,20 @@ impl Server {
         self.policy.wait_for(ClientId::MOSD, Goal::Evacuated);
     }
 
+    /// Sends the guests to other servers, and leaves the rest where they are.
+    pub(super) fn disperse(&mut self, client: ClientId, uid: u32) {
+        if !is_trusted(uid) {
+            return self.send(Message::error(client, NOT_TRUSTED));
+        }
+        self.schedule(|sched, cx| sched.disperse_guests(cx, Instant::now()));
+        let reply = FromMosd::Lasts(self.sched.is_migrating());
+        self.send(Message::new(client, reply));
+    }
+
     /// Returns the goal that the reply must wait for, if any.
     fn apply_admin(&mut self, uid: u32, request: Admin) -> Result<Option<Goal>, String> {
         if !is_trusted(uid) {
-            return Err("permission denied: only the super-user of this node can do that".into());
+            return Err(NOT_TRUSTED.into());
         }
         log_admin(uid, &request);
         let wait = match request {

@@ -61,6 +61,7 @@ impl Server {
                 Incoming::Extension(Event::NextStartNeeds(needs)) => {
                     self.sched.expect_needs(client, needs)
                 }
+                Incoming::Extension(Event::Disperse) => self.disperse(client, peer.uid),
                 Incoming::Extension(event) => {
                     if let Event::Process {
                         pid,

@@ -1,0 +1,187 @@
+//! Sets up node 1 of a cluster that machines join, and runs a command on it.
+
+use std::ffi::{OsStr, OsString};
+use std::fs;
+use std::io;
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::unix::process::ExitStatusExt;
+use std::path::PathBuf;
+use std::process::ExitStatus;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use super::file::{JoinFile, Written};
+use super::listener::Listener;
+use super::manager::{Event, Manager};
+use super::members::Members;
+use super::messages;
+use crate::applets::common::named;
+use crate::applets::up::interface::Interfaces;
+use crate::applets::up::link::Link;
+use crate::applets::up::ports::{self, Port};
+use crate::applets::up::protocol::{Files, Request};
+use crate::applets::up::roster::{FIRST, Roster};
+use crate::applets::up::{Scope, is_program, job};
+use crate::config::{Paths, Ports, Secret, joining, rejoin};
+use crate::sys::socket;
+use crate::sys::unix::{self, SIGCHLD, SignalFd};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub struct Options {
+    pub sbatch: Option<Vec<String>>,
+    pub jobs: Option<u16>,
+    pub cpu_hours: Option<f64>,
+    pub idle_timeout: Duration,
+    pub home_timeout: Duration,
+    pub file: Option<PathBuf>,
+    pub port: Option<u16>,
+    pub interfaces: Option<Interfaces>,
+    pub has_command: bool,
+    pub is_portable: bool,
+    pub is_quiet: bool,
+}
+
+/// The running manager. Dropping this ends all jobs.
+pub struct Home {
+    pub paths: Paths,
+    events: Sender<Event>,
+    started: Receiver<io::Result<()>>,
+    manager: Option<JoinHandle<()>>,
+}
+
+/// The files that all nodes have in common.
+pub fn settings(file: &JoinFile) -> Files {
+    let (tcp, udp) = (file.port, file.port);
+    vec![
+        ("secret".into(), file.secret_line()),
+        ("ports".into(), Port::Fixed(Ports { tcp, udp }).text()),
+        ("encryption".into(), "required\n".into()),
+        (rejoin::DISABLED.into(), String::new()),
+        (joining::FILE.into(), "0\n".into()),
+    ]
+}
+
+/// `program` is the first of the user's words after `--`, and `words` are the arguments of mosrun.
+pub fn run_command(
+    options: Options,
+    program: &OsStr,
+    words: &[OsString],
+) -> io::Result<ExitStatus> {
+    job::leave_job()?;
+    // The user would otherwise learn this after the wait in the queue.
+    let program = program.to_string_lossy();
+    if !program.starts_with('-') && !is_program(&program) {
+        return Err(io::Error::other(format!("{program}: command not found")));
+    }
+    // Threads and Slurm's commands inherit the mask, so Ctrl-C cannot lose the ID of a new job.
+    let mut signals = job::block_signals()?;
+    let home = Home::start(Link::local(Scope::Temporary)?, options)?;
+    match home.await_start(&mut signals)? {
+        Some(signal) => Ok(ExitStatus::from_raw(signal)),
+        None => job::execute(&home.paths, words, signals, || {}),
+    }
+}
+
+/// Binds one port on all `addresses`. A wildcard would conflict with mosd's loopback addresses.
+fn listen(
+    agent: &Link,
+    addresses: &[Ipv4Addr],
+    wanted: Option<u16>,
+) -> io::Result<(u16, Vec<TcpListener>)> {
+    let bind = || {
+        let port = wanted.unwrap_or_else(ports::random);
+        agent.ask(&Request::CheckPort(joining::HOME, port))?;
+        let bind = |address: &Ipv4Addr| {
+            TcpListener::bind((*address, port)).map_err(|why| {
+                io::Error::other(format!("cannot listen on {address}:{port}: {why}"))
+            })
+        };
+        Ok((port, addresses.iter().map(bind).collect::<io::Result<_>>()?))
+    };
+    (1..ports::ATTEMPTS).fold(bind(), |result, _| result.or_else(|_| bind()))
+}
+
+/// In the home directory, which compute nodes usually share.
+fn default_file() -> io::Result<PathBuf> {
+    let home = std::env::var_os("HOME").map(PathBuf::from);
+    let home =
+        home.ok_or_else(|| io::Error::other("HOME is not set; name a file with --listen"))?;
+    let directory = home.join(".cache/mos");
+    fs::create_dir_all(&directory).map_err(|error| named(&directory, error))?;
+    Ok(directory.join(format!("join-{:012x}", unix::random_u64() >> 16)))
+}
+
+fn install(agent: &Link, file: &JoinFile) -> io::Result<Roster> {
+    let mut roster = Roster::load(&agent.facts.paths(), false)?;
+    let members = Members::new(agent.facts.hostname.clone());
+    let maps = messages::files(&mut roster, members.slots(), FIRST, None);
+    agent.ask(&Request::Claim(roster.identity(FIRST)))?;
+    // The stored list never gets the other nodes, since `mos down` cannot log in to them.
+    roster.save()?;
+    agent.ask(&Request::Create(settings(file)))?;
+    agent.ask(&Request::Update(maps))?;
+    agent.ask(&Request::Start)?;
+    Ok(roster)
+}
+
+impl Home {
+    /// Installs node 1 through its agent, and starts the threads.
+    pub fn start(mut agent: Link, options: Options) -> io::Result<Home> {
+        agent.ask(&Request::Check)?;
+        if let Some(interfaces) = &options.interfaces {
+            interfaces.restrict(&mut agent.facts)?;
+        }
+        let mut addresses = agent.facts.addresses.clone();
+        addresses.extend(addresses.is_empty().then_some(Ipv4Addr::LOCALHOST));
+        let (port, sockets) = listen(&agent, &addresses, options.port)?;
+        let file = JoinFile {
+            addresses: addresses.into_iter().map(Into::into).collect(),
+            port,
+            home_timeout: options.home_timeout,
+            secret: Secret::generate(),
+        };
+        let path = options
+            .file
+            .clone()
+            .map_or_else(default_file, std::path::absolute)?;
+        let written: Written = file.write(&path)?;
+        let (paths, roster) = (agent.facts.paths(), install(&agent, &file)?);
+        let ((events, received), (notify, started)) = (mpsc::channel(), mpsc::channel());
+        let listener = Listener {
+            paths: paths.clone(),
+            secret: file.secret,
+            events: events.clone(),
+        };
+        listener.start(sockets)?;
+        let manager = Manager::new(options, (agent, roster, written), events.clone(), notify)?;
+        let manager = std::thread::Builder::new().spawn(move || manager.run(&received))?;
+        Ok(Home {
+            paths,
+            events,
+            started,
+            manager: Some(manager),
+        })
+    }
+
+    /// Waits until the cluster can be used, or returns the signal that arrives first.
+    pub fn await_start(&self, signals: &mut SignalFd) -> io::Result<Option<i32>> {
+        loop {
+            if let Some(signal) = std::iter::from_fn(|| signals.take()).find(|it| *it != SIGCHLD) {
+                return Ok(Some(signal));
+            }
+            if let Ok(result) = self.started.try_recv() {
+                return result.map(|()| None);
+            }
+            let _ = socket::wait_readable(signals, POLL_INTERVAL);
+        }
+    }
+}
+
+impl Drop for Home {
+    fn drop(&mut self) {
+        let _ = self.events.send(Event::Stop);
+        let _ = self.manager.take().map(JoinHandle::join);
+    }
+}

@@ -1,0 +1,136 @@
+//! What the manager tells the user: changes on standard error, and the present state in a file.
+
+use std::path::PathBuf;
+
+use super::Manager;
+use crate::applets::up::join::kept;
+use crate::applets::up::join::policy::{Halt, Node};
+use crate::config::{Paths, save};
+
+pub struct Status {
+    file: PathBuf,
+    is_quiet: bool,
+    saved: String,
+    /// The lines about pending jobs, frozen processes and a halt that were printed last.
+    shown: [Option<String>; 3],
+    last_warning: String,
+    has_warned_of_limit: bool,
+}
+
+impl Status {
+    pub fn new(paths: &Paths) -> Status {
+        Status {
+            file: kept::status_file(paths),
+            is_quiet: false,
+            saved: String::new(),
+            shown: Default::default(),
+            last_warning: String::new(),
+            has_warned_of_limit: false,
+        }
+    }
+
+    pub fn set_quiet(&mut self, is_quiet: bool) {
+        self.is_quiet = is_quiet;
+    }
+
+    pub fn note(&self, text: &str) {
+        if !self.is_quiet {
+            eprintln!("mos up: {text}");
+        }
+    }
+
+    pub fn check_deadlines(&mut self, nodes: &[Node]) {
+        let late = nodes.iter().find(|it| it.deadline.is_too_near());
+        if let Some(node) = late.filter(|_| !self.has_warned_of_limit) {
+            self.has_warned_of_limit = true;
+            self.warn(&format!(
+                "warning: a node's processes may need {:.0} s to leave, and can be lost at its \
+                 time limit; request a longer one",
+                node.deadline.transfer_s
+            ));
+        }
+    }
+
+    /// A repeated one is printed once.
+    pub fn warn(&mut self, text: &str) {
+        if self.last_warning != text {
+            eprintln!("mos up: {text}");
+            self.last_warning = text.into();
+        }
+    }
+}
+
+pub fn count(number: usize, one: &str, several: &str) -> String {
+    format!("{number} {}", if number == 1 { one } else { several })
+}
+
+impl Manager {
+    /// The part that identifies a change, and the whole line.
+    fn pending_line(&self) -> Option<(String, String)> {
+        let (mut reasons, start) = self.jobs.as_ref()?.reasons();
+        let jobs = Some(reasons.values().sum()).filter(|it| *it > 0)?;
+        // The scheduler has not looked at such a job yet.
+        reasons.remove("None");
+        let why = Vec::from_iter(reasons.into_keys()).join(", ");
+        let mut line = format!("{} pending", count(jobs, "job is", "jobs are"));
+        if why.is_empty() && self.started.is_none() {
+            return Some((why, line)).filter(|_| !self.options.has_command);
+        }
+        line.extend((!why.is_empty()).then(|| format!(" ({why})")));
+        line.extend(start.map(|it| format!("; Slurm expects a start at {it}")));
+        Some((why, line))
+    }
+
+    fn halt_line(&self) -> Option<String> {
+        let why = match self.policy.halt().filter(|_| !self.has_failed_to_start())? {
+            Halt::Failures => "because they keep failing",
+            Halt::CpuHours => "because the CPU hours are used up",
+        };
+        Some(format!(
+            "no more jobs are submitted, {why}; to add a node yourself, submit: {}",
+            self.join_command
+        ))
+    }
+
+    pub(super) fn show_status(&mut self) {
+        let frozen = self.demand.frozen;
+        let frozen = (frozen > 0).then(|| {
+            let processes = count(frozen, "process is", "processes are");
+            (
+                String::new(),
+                format!("{processes} frozen until a node has room"),
+            )
+        });
+        let halt = self.halt_line().map(|it| (it.clone(), it));
+        let is_halted = halt.is_some();
+        let usable = Vec::from_iter(self.members.all.values().filter(|it| it.takes_guests()));
+        let cpus = usable.iter().map(|it| usize::from(it.report.cpus)).sum();
+        let nodes = count(usable.len(), "node", "nodes");
+        let mut text = format!("{nodes} with {}\n", count(cpus, "CPU", "CPUs"));
+        for (at, entry) in [self.pending_line(), frozen, halt].into_iter().enumerate() {
+            let (key, line) = entry.unzip();
+            if let Some(line) = line {
+                match key == self.status.shown[at] {
+                    true => {}
+                    false if is_halted => self.status.warn(&line),
+                    false => self.status.note(&line),
+                }
+                text += &format!("{line}\n");
+            }
+            self.status.shown[at] = key;
+        }
+        text += &match self.jobs {
+            Some(_) => format!(
+                "{:.1} CPU hours were allocated\n",
+                self.policy.used_cpu_hours()
+            ),
+            None => format!("to add a machine, run this on it: {}\n", self.join_command),
+        };
+        if !self.options.has_command
+            && text != self.status.saved
+            && save(&self.status.file, &text, 0o644).is_ok()
+        {
+            self.status.saved = text;
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! A node sends a [`Report`] every second, and the manager answers with [`Orders`]. Both carry the
+//! whole state, so a new connection continues where a broken one has ended.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::applets::up::protocol::Files;
+use crate::applets::up::roster::{FIRST, Member, Roster};
+use crate::applets::up::routes::loopback_address;
+use crate::config::joining::HOME;
+use crate::config::links::{self, LinksConf, Route};
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Report {
+    /// A random number that identifies this run of `mos up --join`.
+    pub instance: u64,
+    pub name: String,
+    /// The Slurm job, if the manager has submitted it.
+    pub job: Option<String>,
+    pub cpus: u16,
+    /// Once the manager has assigned it.
+    pub number: Option<u32>,
+    pub state: State,
+    /// The time since the allocation began, and until it ends.
+    pub elapsed: Duration,
+    pub time_left: Option<Duration>,
+    pub usage: Usage,
+}
+
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Usage {
+    /// Runnable processes, in hundredths.
+    pub running: u32,
+    pub room_mb: u32,
+    /// How long the guests may need to leave, if no other node uses the link.
+    pub transfer: Duration,
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum State {
+    #[default]
+    Starting,
+    Running,
+    Draining(Cause),
+    Left(Cause),
+    Failed(String),
+}
+
+/// Why a node leaves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Cause {
+    TimeLimit,
+    Replaced,
+    Idle,
+    CpuHours,
+    Signal,
+    ClusterEnds,
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Cause::TimeLimit => "its time limit is near",
+            Cause::Replaced => "its successor has started",
+            Cause::Idle => "it is idle",
+            Cause::CpuHours => "the CPU hours are used up",
+            Cause::Signal => "it has received a signal",
+            Cause::ClusterEnds => "the cluster is ending",
+        })
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Orders {
+    pub number: u32,
+    /// Indexed by the node number, less one.
+    pub slots: Vec<Slot>,
+    pub action: Action,
+    /// Another node takes guests, or soon will.
+    pub has_others: bool,
+}
+
+/// A node number. It stays in the maps when its node has left, because gossip restarts whenever
+/// they change.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Slot {
+    pub name: String,
+    pub is_free: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Action {
+    Stay,
+    /// Leave if the guests fit at home.
+    Release,
+    Drain(Cause),
+    /// Exit at once, because of this error if there is one.
+    Exit(Option<String>),
+}
+
+pub fn member(number: u32, name: &str) -> Member {
+    Member {
+        number,
+        address: loopback_address(number),
+        host: name.into(),
+    }
+}
+
+/// The maps and links of node `own`. `home` is where it reaches node 1, unless it is that.
+pub fn files(roster: &mut Roster, slots: &[Slot], own: u32, home: Option<IpAddr>) -> Files {
+    let mut conf = LinksConf::default();
+    for (number, slot) in (FIRST..).zip(slots) {
+        let route = match home {
+            None => Route::Accept,
+            Some(address) if number == FIRST => Route::Tcp(address),
+            Some(_) => Route::Via(HOME),
+        };
+        (conf.routes).extend((number != own).then(|| (loopback_address(number), route)));
+        roster.insert(member(number, &slot.name));
+    }
+    // First, so that mosd never knows a node without its route.
+    let mut files = vec![(links::FILE.into(), conf.to_string())];
+    files.extend(roster.files(&member(own, "")));
+    files
+}

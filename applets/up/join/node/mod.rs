@@ -1,0 +1,309 @@
+//! `mos up --join`: runs a temporary node until it has drained, or the cluster has ended.
+
+mod drain;
+mod session;
+
+use std::io;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use super::file::JoinFile;
+use super::messages::{self, Action, Cause, Orders, Report, State, Usage};
+use super::{home, policy};
+use crate::applets::cluster;
+use crate::applets::up::link::Link;
+use crate::applets::up::protocol::{Request, Resources};
+use crate::applets::up::roster::{FIRST, Roster};
+use crate::applets::up::routes::loopback_address;
+use crate::applets::up::slurm::Share;
+use crate::applets::up::{Scope, job, verify};
+use crate::config::joining::HOME;
+use crate::config::{BatchConf, Paths, host_name};
+use crate::link::control;
+use crate::node::measure_bandwidth;
+use crate::sys::unix::{self, SignalFd};
+use crate::sys::{room, socket};
+use crate::wire::control::{FromMosd, ProcInfo, Target, ToMosd};
+use drain::Drain;
+use session::Session;
+
+/// The limit of `mosd --cpus`.
+pub const MAX_CPUS: u16 = 1024;
+const INTERVAL: Duration = Duration::from_secs(1);
+const DRAIN_INTERVAL: Duration = Duration::from_millis(250);
+/// The time that gossip needs to notice that node 1 has ended with its manager.
+const GOSSIP_DELAY: Duration = Duration::from_secs(15);
+/// How often the guests of an idle node are asked to return.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(30);
+/// Memory is copied more than once if it changes, and passes through node 1's link process twice.
+const TRANSFER_FACTOR: f64 = 3.0;
+/// A short test shows the link, but not how fast memory is read and restored.
+const MAX_MB_PER_S: f64 = 500.0;
+const SECONDS_PER_GUEST: f64 = 0.1;
+const REACH_ATTEMPTS: usize = 3;
+
+pub struct Options {
+    pub time_limit: Option<Duration>,
+    pub cpus: Option<u16>,
+    pub memory_mb: Option<u32>,
+    pub is_submitted: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("node 1 has ended")]
+    HomeEnded,
+    #[error("node 1 has been unreachable for {} s", .0.as_secs())]
+    HomeLost(Duration),
+    #[error("node 1 has removed this node: {0}")]
+    Removed(String),
+}
+
+struct Node<'a> {
+    link: Link,
+    paths: Paths,
+    file: &'a JoinFile,
+    session: &'a Session,
+    /// The orders that were applied last.
+    orders: Orders,
+    mb_per_s: f64,
+    /// When node 1 was last known to run.
+    last_heard: Instant,
+    next_release: Instant,
+    drain: Option<Drain>,
+}
+
+pub fn run(path: &Path, options: &Options) -> io::Result<()> {
+    let started = Instant::now();
+    let mut signals = SignalFd::new(&job::SIGNALS)?;
+    let file = JoinFile::read(path)?;
+    let share = Share::read()?;
+    let allowed = std::thread::available_parallelism().map_or(1, usize::from);
+    let allocated = share.as_ref().map(|it| it.resources);
+    let cpus = (options.cpus.or(allocated.map(|it| it.cpus))).map_or(allowed, usize::from);
+    let resources = Resources {
+        cpus: cpus.min(MAX_CPUS.into()) as u16,
+        memory_mb: options.memory_mb.or(allocated.and_then(|it| it.memory_mb)),
+    };
+    let elapsed = share.as_ref().map(|it| it.elapsed).unwrap_or_default();
+    let of_job = share.as_ref().and_then(|it| it.time_limit);
+    let of_job = of_job.map(|it| it.saturating_sub(elapsed));
+    let report = Report {
+        instance: unix::random_u64(),
+        name: host_name()?,
+        job: share.map(|it| it.job).filter(|_| options.is_submitted),
+        cpus: resources.cpus,
+        elapsed,
+        time_left: options.time_limit.into_iter().chain(of_job).min(),
+        ..Report::default()
+    };
+    let Some((session, orders)) = Session::open(&file, report, started, &signals)? else {
+        return Ok(());
+    };
+    let result = Node::start(&file, &session, orders, resources)
+        .and_then(|node| node.map_or(Ok(Cause::ClusterEnds), |it| it.serve(&mut signals)));
+    // The node is gone by now, so its number can be reused on this machine.
+    session.close(match &result {
+        Ok(cause) => State::Left(*cause),
+        Err(error) => State::Failed(error.to_string()),
+    });
+    result.map(|cause| println!("left the cluster: {cause}"))
+}
+
+/// Whether the manager wants the node to exit.
+fn must_exit(orders: &Orders) -> io::Result<bool> {
+    match &orders.action {
+        Action::Exit(Some(why)) => Err(io::Error::other(Error::Removed(why.clone()))),
+        action => Ok(*action == Action::Exit(None)),
+    }
+}
+
+impl<'a> Node<'a> {
+    /// `None` if the cluster is ending.
+    fn start(
+        file: &'a JoinFile,
+        session: &'a Session,
+        orders: Orders,
+        resources: Resources,
+    ) -> io::Result<Option<Node<'a>>> {
+        if must_exit(&orders)? {
+            return Ok(None);
+        }
+        let link = Link::local(Scope::Temporary)?;
+        let mut node = Node {
+            paths: link.facts.paths(),
+            link,
+            file,
+            session,
+            orders,
+            mb_per_s: 0.0,
+            last_heard: Instant::now(),
+            next_release: Instant::now(),
+            drain: None,
+        };
+        node.link.ask(&Request::Check)?;
+        node.link.ask(&Request::Limit(resources))?;
+        node.link.ask(&Request::Claim(String::new()))?;
+        let mut settings = home::settings(file);
+        // A batch job could not leave with the guests.
+        let (accept, root) = (false, false);
+        settings.push(("batch.conf".into(), BatchConf { accept, root }.to_string()));
+        node.link.ask(&Request::Create(settings))?;
+        node.write_maps()?;
+        node.link.ask(&Request::Start)?;
+        let measure = || {
+            verify::reach(&node.paths, HOME)?;
+            measure_bandwidth(&node.paths, HOME, 0.0)
+        };
+        let measured = (1..REACH_ATTEMPTS).fold(measure(), |it, _| it.or_else(|_| measure()));
+        node.mb_per_s = measured?.mb_per_s.min(MAX_MB_PER_S);
+        session.update(|it| it.state = State::Running);
+        println!("joined the cluster as node {}", node.orders.number);
+        Ok(Some(node))
+    }
+
+    fn write_maps(&self) -> io::Result<()> {
+        let (mut roster, home) = (Roster::load(&self.paths, false)?, self.session.address());
+        let Orders { slots, number, .. } = &self.orders;
+        let files = messages::files(&mut roster, slots, *number, Some(home));
+        self.link.ask(&Request::Update(files)).map(drop)
+    }
+
+    fn serve(mut self, signals: &mut SignalFd) -> io::Result<Cause> {
+        loop {
+            let orders = self.session.orders();
+            if must_exit(&orders)? {
+                return Ok(Cause::ClusterEnds);
+            }
+            self.follow(orders);
+            // A busy mosd may not answer in time, which is no reason to end its guests.
+            let guests = self.report_usage().inspect_err(|it| self.revive(it)).ok();
+            let is_empty = guests.as_ref().is_some_and(Vec::is_empty);
+            self.check_home(is_empty)?;
+            let is_signalled = std::iter::from_fn(|| signals.take()).count() > 0;
+            if self.drain.is_none()
+                && let Some(cause) = self.cause_to_leave(is_signalled, guests.as_deref())
+            {
+                self.session.update(|it| it.state = State::Draining(cause));
+                self.drain = Some(Drain::new(cause, self.session.report().time_left));
+            }
+            if let Some(drain) = &mut self.drain
+                && let Ok(true) = drain.step(&self.paths, is_empty, self.orders.has_others)
+            {
+                return drain.finish(&self.link);
+            }
+            let interval = self.drain.as_ref().map_or(INTERVAL, |_| DRAIN_INTERVAL);
+            let _ = socket::wait_readable(signals, interval);
+        }
+    }
+
+    /// Applies changes in the list of nodes.
+    fn follow(&mut self, orders: Orders) {
+        let before = std::mem::replace(&mut self.orders, orders);
+        for ((old, new), number) in before.slots.iter().zip(&self.orders.slots).zip(FIRST..) {
+            if new.is_free && !old.is_free {
+                let _ = control::report_lost(&self.paths, loopback_address(number));
+            }
+        }
+        if before.slots.len() != self.orders.slots.len()
+            && let Err(error) = (self.write_maps()).and_then(|()| self.link.ask(&Request::Reload))
+        {
+            eprintln!("mos up: cannot update the list of nodes: {error}");
+            self.orders.slots = before.slots;
+        }
+    }
+
+    /// The manager may be stopped while its mosd runs, and a node that evicts gets no gossip. So
+    /// either is a sign of life.
+    fn check_home(&mut self, is_empty: bool) -> io::Result<()> {
+        let status = verify::client(&self.paths).and_then(|mut it| cluster::status(&mut it));
+        if status.is_ok_and(|it| it.nodes.iter().any(|it| it.address == HOME && it.alive)) {
+            self.last_heard = Instant::now();
+        }
+        let silence = self.last_heard.max(self.session.last_reply()).elapsed();
+        if silence > self.file.home_timeout {
+            return Err(io::Error::other(Error::HomeLost(self.file.home_timeout)));
+        }
+        // A firewall can refuse connections too, so guests wait for the timeout.
+        match is_empty && self.drain.is_none() && self.session.refused_for().is_some() {
+            true => Err(io::Error::other(Error::HomeEnded)),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether node 1 can still take the guests, although its manager has exited.
+    fn is_unmanaged(&self) -> bool {
+        self.session.refused_for() > Some(GOSSIP_DELAY) && self.last_heard.elapsed() < INTERVAL
+    }
+
+    /// Returns the guests, and fails if some may be missing.
+    fn report_usage(&self) -> io::Result<Vec<ProcInfo>> {
+        let mut client = verify::client(&self.paths)?;
+        let load = cluster::status(&mut client)?.me.load.unwrap_or_default().0;
+        let (local, guests) = (false, true);
+        let FromMosd::Procs {
+            procs: guests,
+            silent,
+        } = client.ask(&ToMosd::List { local, guests })?
+        else {
+            return Err(cluster::unexpected());
+        };
+        let megabytes = guests.iter().map(|it| room::peak(it.pid)).sum::<u64>() as f64 / 1e6;
+        let seconds =
+            TRANSFER_FACTOR * megabytes / self.mb_per_s + SECONDS_PER_GUEST * guests.len() as f64;
+        self.session.update(|it| {
+            it.usage = Usage {
+                running: load.running(),
+                room_mb: load.room_mb(),
+                transfer: Duration::from_secs_f64(seconds),
+            }
+        });
+        (silent == 0)
+            .then_some(guests)
+            .ok_or(io::ErrorKind::TimedOut.into())
+    }
+
+    /// Guests outlive mosd, but cannot leave without one.
+    fn revive(&self, error: &io::Error) {
+        if error.kind() == io::ErrorKind::ConnectionRefused
+            && let Err(error) = self.link.ask(&Request::Start)
+        {
+            eprintln!("mos up: cannot restart mosd: {error}");
+        }
+    }
+
+    fn cause_to_leave(&mut self, is_signalled: bool, guests: Option<&[ProcInfo]>) -> Option<Cause> {
+        let report = self.session.report();
+        // The manager orders this in time, unless it is stopped.
+        let is_late = report.time_left.is_some_and(|left| {
+            let own = policy::Deadline {
+                started_s: -report.elapsed.as_secs_f64(),
+                ends_s: left.as_secs_f64(),
+                transfer_s: report.usage.transfer.as_secs_f64(),
+            };
+            policy::drain_times(&[own])[0] <= 0.0
+        });
+        match self.orders.action {
+            Action::Drain(cause) => Some(cause),
+            _ if is_signalled => Some(Cause::Signal),
+            _ if is_late => Some(Cause::TimeLimit),
+            _ if self.is_unmanaged() => Some(Cause::ClusterEnds),
+            Action::Release => self.release(guests?).then_some(Cause::Idle),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the node is empty. Unlike an evicted guest, one that is merely asked to
+    /// return can stay for as long as home has no room.
+    fn release(&mut self, guests: &[ProcInfo]) -> bool {
+        if Instant::now() >= self.next_release {
+            self.next_release = Instant::now() + RELEASE_INTERVAL;
+            for guest in guests {
+                let _ = verify::client(&self.paths).and_then(|mut it| {
+                    cluster::order_move(&mut it, guest.pid, Target::Home, false)
+                });
+            }
+        }
+        guests.is_empty()
+    }
+}

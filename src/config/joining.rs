@@ -1,0 +1,40 @@
+//! `up.joins` marks the nodes of a cluster that machines join and leave (`mos up --sbatch` and
+//! `--listen`). Its node 1 is usually a login node, where programs should not compute.
+
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+
+use super::{Paths, read_table};
+
+/// In `etc`. It holds the result of [`planned_cpus`].
+pub(crate) const FILE: &str = "up.joins";
+/// The address of node 1.
+pub(crate) const HOME: Ipv4Addr = Ipv4Addr::new(127, 0, 64, 1);
+
+pub(crate) fn file(paths: &Paths) -> PathBuf {
+    paths.etc().join(FILE)
+}
+
+/// The CPUs of all nodes that were requested, or 0 if that is unknown. `None` in other clusters.
+pub(crate) fn planned_cpus(paths: &Paths) -> Option<u32> {
+    read_table(&file(paths)).trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    #[test]
+    fn a_stored_count_is_read() {
+        let name = format!("mos-joining-{}", std::process::id());
+        let paths = Paths::under(std::env::temp_dir().join(name));
+        assert_eq!(planned_cpus(&paths), None);
+        fs::create_dir_all(paths.etc()).unwrap();
+        let stored = include_str!("../../tests/data/stored/up.joins");
+        fs::write(file(&paths), stored).unwrap();
+        let count = planned_cpus(&paths);
+        fs::remove_dir_all(paths.root()).unwrap();
+        assert_eq!(count, Some(128));
+    }
+}
