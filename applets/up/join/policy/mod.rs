@@ -244,7 +244,9 @@ impl Policy {
             if let Some(wait_s) = node.wait_s {
                 self.used_cpu_s += node.cpus * (now - busy_at.map_or(started_s, |_| before));
                 if busy_at.is_none() {
-                    self.expected_wait_s = wait_s.max(self.expected_wait_s / 2.0);
+                    // Each early successor costs a handover, so a long wait must not last.
+                    let earlier_s = self.expected_wait_s.min(ends_s - started_s);
+                    self.expected_wait_s = wait_s.max(earlier_s / 2.0);
                     self.size = Some((node.cpus, ends_s - started_s));
                     self.failures = 0;
                     arrivals += 1;

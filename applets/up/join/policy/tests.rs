@@ -209,6 +209,15 @@ fn successors_start_in_time_if_the_wait_is_steady() {
 }
 
 #[test]
+fn a_queue_that_empties_causes_no_series_of_handovers() {
+    let mut model = Model::new(1, (8.0 * HOUR, 8.0 * HOUR), f64::INFINITY);
+    model.run(HOUR);
+    model.wait_s = (0.0, 0.0);
+    model.run(7.0 * HOUR + 600.0);
+    assert_eq!(model.started, 2);
+}
+
+#[test]
 fn a_short_time_limit_is_mostly_used() {
     let mut model = Model::new(1, (0.0, 0.0), f64::INFINITY);
     model.limit_s = 120.0;
