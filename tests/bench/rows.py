@@ -1,8 +1,10 @@
 """The measurements. Each creates a cluster and returns one row of a table, whose caption is its docstring."""
 import contextlib
 import os
+import random
 import signal
 import statistics
+import subprocess
 import sys
 import time
 from collections import Counter
@@ -14,6 +16,9 @@ from cluster import home_megabytes, received_mb, sent_mb, shell, wait_until
 SAMPLE_SECONDS = 0.1
 # For a few seconds and for a minute on one CPU. Later tasks of the first two take longer.
 TASKS = {"primes": (15, 60), "joblib": (10, 60), "make": (12, 140), "xargs": (12, 210)}
+# The milliseconds and kilobytes of a task.
+GAINS = (1, 0), (30, 0), (1000, 0), (30, 100), (1000, 1000), (1000, 20_000)
+LOSSES = "joblib", "long", "short", "append", "command", "memory"
 
 
 def progress(step):
@@ -175,6 +180,43 @@ def survive(options, link, work, kind):
         elapsed, cpu, kilobytes = map(statistics.mean, list(zip(*values))[:3])
         row |= {f"seconds {side}": elapsed, f"outside {side}, %": 100 * (elapsed / cpu - 1)}
     return row | {"kB per task": kilobytes, "resumed": resumed}
+
+
+def gain(options, link, milliseconds, kilobytes):
+    """The speed-up of a Pool over home alone, on two nodes with one real CPU each. gain-MS-KB has tasks that
+    compute for MS milliseconds, and each get KB kilobytes of random data. It is a first run, of 12 s at home.
+    "CPUs" is the tasks' own computing per elapsed time, which does not vary with the machine's speed."""
+    cluster, row, outputs = Cluster(link), {}, []
+    additions, count = int(finish(cluster.start(f"{PYTHON} gain.py"))), round(options.scale * 12_000 / milliseconds)
+    command = f"{PYTHON} gain.py {additions} {milliseconds} {kilobytes} {count}"
+    for side, prefix in [("home alone", ""), ("mos", f"{options.mosrun} --workers")][:: options.direction]:
+        progress(side)
+        output, elapsed, remote, _ = timed(cluster, f"{prefix} {command}")
+        checksum, seconds = output.split()
+        outputs.append(checksum)
+        row[f"CPUs, {side}"] = float(seconds) / elapsed
+        if side == "mos":
+            row["% remote"] = 100 * remote / elapsed
+    compare(outputs)
+    return {"speed-up": row["CPUs, mos"] / row["CPUs, home alone"], **row}
+
+
+def loss(options, link, kind, option):
+    """Whether a pool finishes after the only server has rebooted, 12 s after the start. loss-JOB-OPTION has
+    --workers and that option. "twice" counts the lines that a repeated task has appended again."""
+    cluster = Cluster(link)
+    option = "" if option == "default" else f"--{option}"
+    job = cluster.start(f"{options.mosrun} --workers {option} {PYTHON} loss.py {kind}")
+    time.sleep(12 + random.random())
+    wait_until(cluster.remote_programs, "a remote worker")
+    # This ends the pid namespace of the server.
+    os.killpg(cluster.daemons[0].pid, signal.SIGKILL)
+    wait_until(lambda: not subprocess.check_output(["ss", "-N", "servers", "-Hltn"]), "the end of the server")
+    cluster.start("mosd -f --cpus 1", cluster.servers[0])
+    Path("lost").touch()
+    output, log = job.communicate(timeout=TIMEOUT)[0], Path("log").read_text()
+    assert "AssertionError" not in log and (job.returncode == 0 or "was lost on" in log), "no clear failure"
+    return {"% finished": 100 * (job.returncode == 0), "twice": int(output or 0)}
 
 
 def report_home_load(runnable):
@@ -360,6 +402,8 @@ ROWS = {
     "survive-python": (survive, "python", "pool"),
     "survive-sort": (survive, "sort", "executor"),
     "survive-tree": (survive, "tree", "joblib"),
+    **{f"gain-{ms}-{kb}": (gain, ms, kb) for ms, kb in GAINS},
+    **{f"loss-{job}-{it}": (loss, job, it) for job in LOSSES for it in ("no-survive", "default", "retry-tasks", "survive")},
     **{f"fill-{it}": (fill, it) for it in ("pool", "xargs")},
     **{f"bytes-{it}": (traffic, "numpy", it, [8]) for it in (1, 8)},
     "bytes-pandas": (traffic, "pandas", 1, [1, 1, 1]),
