@@ -164,6 +164,12 @@ fn mover(args: &[OsString]) -> io::Result<i32> {
     {
         return mover::recovery::run(&job(rest)?, unix::inherited_fd(3)?.into()).map(|()| 0);
     }
+    if let [first, rest @ ..] = args
+        && first == mover::freeze_guest::FreezeJob::ARGUMENT
+    {
+        let (warden, conn) = (unix::inherited_fd(3)?.into(), unix::inherited_fd(4)?.into());
+        return mover::freeze_guest::run(&job(rest)?, conn, warden, client()?).map(|()| 0);
+    }
     let job: mover::Job = job(args)?;
     let connection = match &job {
         mover::Job::Back { .. } | mover::Job::Follow { .. } => {

@@ -1,8 +1,12 @@
 //! `up.joins` marks the nodes of a cluster that machines join and leave (`mos up --sbatch` and
 //! `--listen`). Its node 1 is usually a login node, where programs should not compute.
 
+use std::fs::File;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
+
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
 
 use super::{Paths, read_table};
 
@@ -18,6 +22,16 @@ pub(crate) fn file(paths: &Paths) -> PathBuf {
 /// The CPUs of all nodes that were requested, or 0 if that is unknown. `None` in other clusters.
 pub(crate) fn planned_cpus(paths: &Paths) -> Option<u32> {
     read_table(&file(paths)).trim().parse().ok()
+}
+
+/// On node 1, the manager locks this file while it sends frozen processes to new nodes.
+pub(crate) fn thaw_lock(paths: &Paths) -> PathBuf {
+    paths.var().join("up.thaws")
+}
+
+pub(crate) fn is_thawing(paths: &Paths) -> bool {
+    let test = |file| flock(file, FlockOperation::NonBlockingLockShared);
+    File::open(thaw_lock(paths)).is_ok_and(|it| test(it) == Err(Errno::WOULDBLOCK))
 }
 
 #[cfg(test)]

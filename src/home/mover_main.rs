@@ -4,6 +4,7 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 
 use crate::home::checkpoint::{restore, take};
+use crate::home::mover::store::park;
 use crate::home::mover::{FromMover, Job, depart, freeze, post_copy, return_home, thaw};
 use crate::wire::client::Client;
 use crate::wire::control::Outcome;
@@ -19,6 +20,9 @@ pub fn run(
 ) -> i32 {
     let mut rest = None;
     let outcome = match job {
+        Job::Out(job) if park::guest_mb(job.pid).is_some() => {
+            thaw::on_node(&job, &mut warden, &mut client)
+        }
         Job::Out(job) => {
             let (outcome, late) = depart::out(&job, &mut warden, &mut client);
             rest = late.map(|late| (late, job.pid));

@@ -39,6 +39,21 @@ pub(crate) fn bandwidth(id: u64) -> Option<u16> {
 /// Set in the ID of a `Move` that recalls all processes, as opposed to one that a user has named.
 pub(crate) const RECALL: u64 = 1 << 62;
 
+const FROZEN_GUEST: (&str, &str) = ("it is frozen, and needs a node with ", " MB");
+
+/// The `stays` of a frozen process that can be sent to a node directly.
+pub(crate) fn describe_frozen_guest(megabytes: u32) -> String {
+    format!("{}{megabytes}{}", FROZEN_GUEST.0, FROZEN_GUEST.1)
+}
+
+/// The inverse of [`describe_frozen_guest`], for any text.
+pub(crate) fn frozen_guest_mb(stays: &str) -> Option<u32> {
+    let number = stays
+        .strip_prefix(FROZEN_GUEST.0)?
+        .strip_suffix(FROZEN_GUEST.1)?;
+    number.parse().ok()
+}
+
 /// Says that a `Starts` query is about a worker of a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Worker {

@@ -1,5 +1,6 @@
 //! Frozen processes: they use nothing, depend on nobody, and go on as if nothing had been.
 
+mod guests;
 mod policy;
 mod space;
 

@@ -4,6 +4,7 @@ Reads one request from each line of standard input, and prints one reply, both i
 The playground ends all remaining processes when this one exits.
 """
 
+import fcntl
 import json
 import os
 import select
@@ -77,6 +78,24 @@ def restarter(node):
     return restart
 
 
+def drain(node):
+    """Does what the manager of "mos up --listen" does if the node's successor is late."""
+
+    def tool(name, *words):
+        command = [Path(os.environ["MOS_PLAYGROUND"], "bin", name), *map(str, words)]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    rows = map(str.split, tool("mosps").stdout.splitlines())
+    pids = [it[0] for it in rows if it[2:3] == [str(node)]]
+    node_file(node, "up.joins").write_text("0\n")
+    with open(node_file(1, "var/up.thaws"), "wb") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        for target in "preempt", sum(SERVERS) - node, "continue":
+            for pid in pids:
+                tool("mosmigrate", "--wait", pid, target)
+    node_file(node, "up.joins").unlink()
+
+
 class Gate:
     """See program.Program."""
 
@@ -111,6 +130,9 @@ class Gate:
     def fail(self, node):
         self.was_remote = count_guests(node) > 0
         if self.failure == "none" or not self.was_remote:
+            return
+        if self.failure == "drain":
+            drain(node)
             return
         self.has_loss = self.failure in LOSSES
         self.end_time = time.monotonic() + PAUSE_SECONDS

@@ -26,7 +26,7 @@ class Program:
     options: list
     # The status of a native run. Any other shows a mistake in the script. None permits all.
     status: "int | None"
-    # "none", or one of LOSSES.
+    # "none", one of LOSSES, or "drain": the guests are frozen, and thawed on another server.
     failure: str = "none"
     # Variables for both runs, and further ones for the native run. In the values,
     # "{directory}" stands for the working directory, and "{tools}" for the family's tools.

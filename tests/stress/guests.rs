@@ -4,7 +4,8 @@ use std::process::Output;
 
 use crate::support::arrivals::Arrivals;
 use crate::support::guests::{self, Guest};
-use crate::support::{check_all, random, require, scripts};
+use crate::support::isolation::isolated;
+use crate::support::{MOS, check_all, random, require, scripts};
 
 /// Guests that check all of their memory.
 const CHECK_MEMORY: [&str; 6] = ["itself", "late", "live", "memory", "remaps", "stamps"];
@@ -110,4 +111,33 @@ fn a_rollback_does_not_interrupt_a_receive_with_a_timeout() {
             scope.spawn(|| scripts::faulty("recovery.journal:stop", script));
         }
     });
+}
+
+/// Each process goes from a server to its file, and from there to the other server or home.
+#[test]
+fn guests_do_the_same_when_they_are_frozen_between_nodes() {
+    const SCRIPT: &str = r#"
+        for node in 2 3; do echo 0 >$MOS_PLAYGROUND/node-$node/etc/mosix/up.joins; done
+        exec 9>$MOSIX_ROOT/etc/mosix/var/up.thaws; flock 9
+        while :; do
+            for pid in $(mosps | awk 'NR > 1 { print $1 }'); do
+                for to in 2 preempt 3 continue preempt continue; do mosmigrate --wait $pid $to; done
+            done
+        done >/dev/null 2>&1 &
+        mosrun "$@" 9>&-; status=$?
+        kill $!; exit $status"#;
+    check_all(
+        guests::names().iter().map(|name| Guest::new(name, "pie")),
+        |guest| {
+            let mut command = isolated(MOS);
+            command.args(["playground", "--no-balance", "--", "sh", "-c", SCRIPT, "sh"]);
+            command
+                .arg(guest.program())
+                .arg("3")
+                .env("T_UNTIL_MIGRATED", "1");
+            let arrivals = Arrivals::of(&mut command);
+            guest.assert_same(&guest.run_natively(NATIVE_SECONDS), command);
+            arrivals.assert_any(&guest.to_string());
+        },
+    );
 }

@@ -35,6 +35,8 @@ pub struct Usage {
     /// Runnable processes, in hundredths.
     pub running: u32,
     pub room_mb: u32,
+    /// The guests' memory. Pages that they share count for each.
+    pub guests_mb: u32,
     /// How long the guests may need to leave, if no other node uses the link.
     pub transfer: Duration,
 }

@@ -10,6 +10,7 @@ use crate::image::store::journal::Mode;
 use crate::migrate::deputy::Meanwhile;
 use crate::migrate::fault;
 use crate::sys::poll::Interest;
+use crate::sys::procfs;
 
 /// A syscall that has blocked for this long is interrupted for a renewal.
 const LONG_WAIT: Duration = Duration::from_millis(200);
@@ -55,6 +56,15 @@ impl Guest {
     /// Whether the provisional child of a `fork` gets a point before its parent continues.
     pub(in crate::guest) fn protects_children(&self) -> bool {
         (self.protection.as_ref()).is_some_and(|it| it.mode() == Mode::Requested)
+    }
+
+    /// Whether a migration to a server may do without points while it copies memory. The next host
+    /// could not soon afford one of so large a process either.
+    pub(in crate::guest) fn may_suspend_points(&self) -> bool {
+        const MIN_BYTES: u64 = 128 << 20;
+        (self.protection.as_ref()).is_some_and(|it| it.mode() == Mode::Implied)
+            && !self.task.is_provisional()
+            && procfs::own_bytes(self.task.live_tid().0).is_ok_and(|it| it >= MIN_BYTES)
     }
 
     /// Closes a journal that protects nothing, before the deputies get another owner.
@@ -284,6 +294,14 @@ impl Guest {
         index: ThreadIndex,
         purpose: Purpose,
     ) -> io::Result<bool> {
+        // A point would reset the dirty bits that pre-copy needs.
+        if self.task.has_journal() && self.task.migration().uses_dirty_bits() {
+            if purpose.priority == Priority::Required {
+                let why = Some("it has had an effect during a migration");
+                rollback::commit_before_request(&mut self.task.current(index), why)?;
+            }
+            return Ok(false);
+        }
         // The point would include what a child has written to the memory that it shares.
         if self.task.has_journal() && !lifecycle::await_vforks(&mut self.task)? {
             let why = Some("a child of vfork is slow to call exec");

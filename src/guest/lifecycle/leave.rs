@@ -9,7 +9,9 @@ use crate::guest::Guest;
 use crate::guest::control::MigrationRequest;
 use crate::guest::control::copies;
 use crate::guest::host::{ignore_esrch, lock};
-use crate::guest::lifecycle::pre_copy::{Outbound, should_pre_copy, start_pre_copy};
+use crate::guest::lifecycle::pre_copy::{
+    Outbound, home_may_freeze, should_pre_copy, start_pre_copy,
+};
 use crate::guest::mm::program_vmas;
 use crate::guest::recovery::Purpose;
 use crate::guest::task::{Ending, Task, Thread, ThreadIndex, ignore_disconnect};
@@ -20,7 +22,7 @@ use crate::migrate::deputy::mirror::mirrored_all;
 use crate::migrate::outgoing::{Outgoing, send_mail};
 use crate::migrate::source::{self, Rest};
 use crate::migrate::tracee;
-use crate::sys::{abi, outage};
+use crate::sys::{abi, outage, stub};
 use crate::wire::control::{Figures, Outcome, Target};
 use crate::wire::refusal::Refusal;
 
@@ -33,6 +35,9 @@ impl Guest {
         &mut self,
         request: MigrationRequest,
     ) -> io::Result<()> {
+        // Recovery points use the same dirty bits as pre-copy.
+        let has_dirty_bits = self.task.may_bypass_gate()
+            || !self.task.is_return_home(request.to) && self.may_suspend_points();
         let task = &mut self.task;
         let is_next =
             request.may_wait && task.migration().has_begun() && !task.migration().has_postponed();
@@ -51,7 +56,7 @@ impl Guest {
             !request.is_forced && self.ipc.mailboxes().delays_migration_until().is_some();
         if is_next || self.mm.is_in_post_copy() || awaits_peer || !task.try_unpatch()? {
             task.migration_mut().postpone(request);
-        } else if !should_pre_copy(task, &self.mm, request.to) {
+        } else if !has_dirty_bits || !should_pre_copy(task, &self.mm, request.to) {
             task.stop_for(request)?;
         } else if let Err(why) = start_pre_copy(task, &mut self.mm, request) {
             task.report_attempt(&request, Outcome::Stayed(why));
@@ -152,6 +157,11 @@ impl Guest {
             // Home may have restored part of the process.
             let actions = mirrored_all(&current.program().actions, current.stub());
             current.deputy().set_actions(&actions)?;
+            if home_may_freeze() {
+                // The stub would later take the contents of its buffer for the fds of a frozen process.
+                let word = current.stub() + stub::PARKED;
+                current.deputy().write_memory(word, &[0; 4])?;
+            }
             self.fs.procfs().translate_offsets(current, false)?;
             current.image_mut().journey.home_marks = None;
             if current.migration_mut().take_return_accepted() {

@@ -6,6 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::config::{Paths, joining};
 use crate::guest::control::{MigrationRequest, STOPPED};
 use crate::guest::host::lock;
 use crate::guest::mm::{FileMaps, Memory, program_vmas};
@@ -148,12 +149,15 @@ fn opening(task: &Task, request: &MigrationRequest) -> io::Result<Opening> {
     })
 }
 
+/// Whether home may write a returning process to a file, for which it takes only one round.
+pub(super) fn home_may_freeze() -> bool {
+    joining::planned_cpus(&Paths::from_env()).is_some()
+}
+
 pub(super) fn should_pre_copy(task: &Task, mm: &Memory, target: Target) -> bool {
     let home_is_busy = task.uses_home_memory() || mm.is_stashed() && task.idle_thread().is_none();
-    // Recovery points use the same dirty bits.
-    task.may_bypass_gate()
-        && lock(mm.sender()).is_watched()
-        && !(task.is_return_home(target) && home_is_busy)
+    lock(mm.sender()).is_watched()
+        && !(task.is_return_home(target) && (home_is_busy || home_may_freeze()))
         && worthwhile(task.live_tid().0).unwrap_or(false)
 }
 

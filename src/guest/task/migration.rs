@@ -98,6 +98,11 @@ impl Migration {
         self.is_leaving() || self.pre_copy.is_some()
     }
 
+    /// Whether the destination has, or is receiving, pages that only the dirty bits can invalidate.
+    pub(crate) fn uses_dirty_bits(&self) -> bool {
+        self.pre_copy.is_some() || self.pre_copied.is_some()
+    }
+
     /// Whether no migration is in progress or postponed.
     pub fn is_idle(&self) -> bool {
         !self.has_begun() && !self.has_postponed()

@@ -33,6 +33,7 @@ use crate::wire::client::Client;
 use crate::wire::control::Outcome;
 use crate::wire::cpu::Cpu;
 use crate::wire::node::{Offer, Opening};
+use crate::wire::offer::Terms;
 use crate::wire::refusal::Refusal;
 
 /// A smaller new worker gets no pre-copy, during which it would do its work at home.
@@ -66,7 +67,7 @@ fn migrate(
     let mut process = Process::new(job, &register(client)?);
     let (leases, bytes) = check_and_lease(&mut process, warden)?;
     // The offer precedes a remote start's execve, so that mosrun can report a refusal.
-    let target = offer(&process, process.required_cpu(), bytes, client)?;
+    let target = offer(&process, (process.required_cpu(), bytes), false, client)?;
     if job.start.is_some() {
         *program = Some(start::wait_for_program(job, warden)?);
     }
@@ -121,14 +122,15 @@ pub(super) struct Target {
     pub reply: Offered,
 }
 
+/// With `wants_points`, the host takes recovery points even if the image has none to continue from.
 pub(super) fn offer(
     process: &Process,
-    needs: Cpu,
-    bytes: u64,
+    (needs, bytes): (Cpu, u64),
+    wants_points: bool,
     client: &mut Client,
 ) -> Result<Target, Refusal> {
     let (job, id) = (process.job, process.id()?);
-    let offer = Offer {
+    let mut offer = Offer {
         home: id.node,
         home_pid: id.pid,
         tree: id.tree,
@@ -139,6 +141,7 @@ pub(super) fn offer(
         begins: process.adopts_target_cpu(),
         nmigs: job.nmigs,
     };
+    Terms::update(&mut offer, |it| it.wants_points = wants_points);
     fault::point("source.connect")?;
     let began = Instant::now();
     let (mut conn, is_distant) = client.connect_to_send(job.node, id.node)?;

@@ -51,6 +51,14 @@ pub(crate) enum MoverError {
     TooManyThreads,
     #[error("it has too many open files to be frozen")]
     TooManyFiles,
+    #[error("No space to freeze")]
+    NoSpaceToFreeze,
+    #[error("it is frozen, and can be thawed only at home")]
+    ThawsAtHome,
+    #[error("a file that it maps is being written")]
+    NoLease,
+    #[error("one of its files is not mapped at home")]
+    MissingMapping,
 }
 
 impl From<MoverError> for io::Error {

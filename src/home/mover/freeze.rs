@@ -15,17 +15,18 @@ use crate::home::mover::store::size::Size;
 use crate::home::mover::store::{image_file, park};
 use crate::home::mover::{Freeze, OutJob, register};
 use crate::image::capture::check;
-use crate::image::{Area, Kind, Meta};
+use crate::image::format::ranges::{Range, minus, sorted, union};
+use crate::image::{Area, Kind, Meta, Program};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::fault;
 use crate::sys::{abi, advice, locked, nameless, procfs, tracked, unix};
+use crate::wire::channel::ROOM;
 use crate::wire::client::Client;
 use crate::wire::control::Outcome;
 use crate::wire::refusal::Refusal;
 
 /// Said when the process dies because nobody can bring it back.
 const LOST: &str = "\nmosrun: Un-freeze failed\n";
-const NO_SPACE: &str = "No space to freeze";
 const PAGE: u64 = 4096;
 /// Why memory is not given back.
 const STAYS: [Option<i32>; 3] = [Some(abi::EINVAL), Some(abi::EACCES), Some(abi::EPERM)];
@@ -93,13 +94,17 @@ fn write_image(
     stopped.read_memory(|image, _| Ok(image_file::write(image, &size, first, directories)?))
 }
 
+pub(super) fn handled_signals(actions: &[[u64; 4]]) -> u64 {
+    (1..)
+        .zip(actions)
+        .filter(|(_, action)| ![abi::SIG_DFL, abi::SIG_IGN].contains(&action[0]))
+        .fold(0, |mask, (signo, _)| mask | abi::bit(signo))
+}
+
 /// Signals with a handler stay pending. The others have their usual effect.
 fn block_handled_signals(stopped: &mut Stopped) -> io::Result<()> {
     let program = &stopped.image.program;
-    let handled = (1..)
-        .zip(&program.actions)
-        .filter(|(_, action)| ![abi::SIG_DFL, abi::SIG_IGN].contains(&action[0]))
-        .fold(0, |mask, (signo, _)| mask | abi::bit(signo));
+    let handled = handled_signals(&program.actions);
     for (held, thread) in stopped.threads.iter_mut().zip(&program.threads) {
         held.deputy.set_mask(handled | thread.mask)?;
     }
@@ -135,32 +140,42 @@ fn is_own(area: &Area) -> bool {
 ///
 /// Those of the channel; what cannot be given back (because it is locked) stays.
 pub fn drop_memory(deputy: &mut Deputy, meta: &Meta) -> io::Result<()> {
-    let kept = (
-        meta.program.mm.arg_start / PAGE * PAGE,
-        meta.program.mm.env_end.next_multiple_of(PAGE),
+    let vmas = &meta.program.areas;
+    discard_private(deputy, &meta.program, vmas, &[])?;
+    let common = vmas.iter().filter(|area| area.kind == Kind::Common);
+    advise(
+        deputy,
+        common.map(|it| (it.start, it.end)),
+        abi::MADV_REMOVE,
+    )
+}
+
+/// Discards the private pages in `vmas`, except for the `kept` ones, the arguments and the environment.
+pub(super) fn discard_private(
+    deputy: &mut Deputy,
+    program: &Program,
+    vmas: &[Area],
+    kept: &[Range],
+) -> io::Result<()> {
+    let visible = (
+        program.mm.arg_start / PAGE * PAGE,
+        program.mm.env_end.next_multiple_of(PAGE),
     );
-    let mut ranges: Vec<(u64, u64)> = Vec::new();
-    for area in meta.program.areas.iter().filter(|area| is_own(area)) {
-        let parts = [
-            (area.start, area.end.min(kept.0)),
-            (area.start.max(kept.1), area.end),
-        ];
-        for (start, end) in parts.into_iter().filter(|(start, end)| start < end) {
-            match ranges.last_mut() {
-                Some(last) if last.1 == start => last.1 = end,
-                _ => ranges.push((start, end)),
-            }
-        }
-    }
-    let common = meta
-        .program
-        .areas
-        .iter()
-        .filter(|area| area.kind == Kind::Common);
-    let removed = common.map(|area| ((area.start, area.end), abi::MADV_REMOVE));
-    let discard = advice::discard();
-    let dropped = ranges.into_iter().map(|range| (range, discard));
-    for ((start, end), advice) in dropped.chain(removed) {
+    let kept = union(
+        kept,
+        &sorted(vec![visible, (program.stub, program.stub + ROOM)]),
+    );
+    let own = vmas.iter().filter(|area| is_own(area));
+    let own = sorted(own.map(|it| (it.start, it.end)).collect());
+    advise(deputy, minus(&own, &kept), advice::discard())
+}
+
+fn advise(
+    deputy: &mut Deputy,
+    ranges: impl IntoIterator<Item = Range>,
+    advice: u64,
+) -> io::Result<()> {
+    for (start, end) in ranges {
         let args = [start, end - start, advice, 0, 0, 0];
         match deputy.call(abi::SYS_MADVISE, args) {
             // What is locked or sealed, and common memory that the program may not write, stays.
@@ -175,10 +190,10 @@ pub fn drop_memory(deputy: &mut Deputy, meta: &Meta) -> io::Result<()> {
 fn no_space(pid: i32, order: Freeze) -> Refusal {
     let memory = procfs::stat(pid).map_or(0, |stat| (stat.rss_pages * PAGE) >> 20);
     if order.kill.is_some_and(|least| memory >= u64::from(least)) {
-        tracked::say(pid, &format!("\nmosrun: {NO_SPACE}\n"));
+        tracked::say(pid, &format!("\nmosrun: {}\n", MoverError::NoSpaceToFreeze));
         if let Err(error) = unix::kill(pid, unix::SIGKILL) {
             log::warn!("{pid}: {error}");
         }
     }
-    Refusal::lasting(NO_SPACE)
+    MoverError::NoSpaceToFreeze.into()
 }

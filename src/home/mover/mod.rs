@@ -6,6 +6,7 @@
 
 pub(crate) mod depart;
 pub(super) mod freeze;
+pub(crate) mod freeze_guest;
 pub(super) mod post_copy;
 pub(crate) mod recovery;
 pub(crate) mod return_home;
@@ -20,6 +21,7 @@ pub(crate) mod store;
 
 mod error;
 pub(super) mod job;
+mod send_saved;
 
 pub use self::job::{Freeze, FromMover, Job, Leases, Other, OutJob, Saving, View, register};
 #[doc(hidden)]

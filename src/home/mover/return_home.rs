@@ -29,7 +29,12 @@ pub fn back(
     warden: &mut UnixStream,
     client: &mut Client,
 ) -> Outcome {
-    match try_back(pid, &mut conn, warden, client) {
+    outcome(pid, try_back(pid, &mut conn, warden, client), &mut conn)
+}
+
+/// Also tells the sender of a failure.
+pub(super) fn outcome(pid: i32, result: io::Result<Figures>, conn: &mut TcpStream) -> Outcome {
+    match result {
         Ok(figures) => Outcome::Moved(figures),
         Err(error) if tracked::ends(pid) => {
             log::info!("process {pid} exited while migrating home: {error}");
@@ -37,7 +42,7 @@ pub fn back(
         }
         Err(error) => {
             // The sender learns why; if it cannot be told, it sees the connection end.
-            let _ = write_frame(&mut conn, &Built::Failed(error.to_string()));
+            let _ = write_frame(conn, &Built::Failed(error.to_string()));
             Outcome::Stayed(Refusal::lasting(error))
         }
     }
@@ -49,7 +54,8 @@ fn try_back(
     warden: &mut UnixStream,
     client: &mut Client,
 ) -> io::Result<Figures> {
-    let port = accept(pid, conn, client)?;
+    let port = check_offer(pid, conn, client)?;
+    write_frame(conn, &Verdict::Accept)?;
     let mut arrival = receive(pid, conn)?;
     // Wait if the monotonic clock would otherwise go backwards.
     std::thread::sleep(arrival.meta.arrived(Moment::now(0)));
@@ -65,15 +71,14 @@ fn try_back(
     Ok(figures)
 }
 
-/// Answers the offer. Returns the port to which the deputies will connect.
-fn accept(pid: i32, conn: &mut TcpStream, client: &mut Client) -> io::Result<u16> {
+/// Returns the port to which the deputies will connect.
+pub(super) fn check_offer(pid: i32, conn: &mut TcpStream, client: &mut Client) -> io::Result<u16> {
     limit_silence(conn)?;
     if !stubs::is_deputy(pid)? {
         return Err(MoverError::AlreadyAtHome.into());
     }
     let port = register(client)?.port;
     fault::point("target.verdict")?;
-    write_frame(conn, &Verdict::Accept)?;
     Ok(port)
 }
 

@@ -1,4 +1,4 @@
-//! Thaws a frozen process: restores its memory from its file, and resumes it at home.
+//! Thaws a frozen process: restores its memory from its file, and resumes it at home or on a node.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
@@ -6,9 +6,17 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 
+use crate::home::mover::capture::process::Process;
+use crate::home::mover::error::MoverError;
 use crate::home::mover::freeze::drop_memory;
+use crate::home::mover::freeze_guest::{make_idle, settle};
+use crate::home::mover::inject::stubs;
+use crate::home::mover::job::outcome;
 use crate::home::mover::restore::arrival::{Arrival, Vdso};
+use crate::home::mover::send_saved::send_saved;
+use crate::home::mover::store::guest_file::Memory;
 use crate::home::mover::store::park::{self, Parked};
+use crate::home::mover::{OutJob, register};
 use crate::image::format::error::InvalidImage;
 use crate::image::{Meta, store};
 use crate::migrate::deputy::{Deputy, StubFrame};
@@ -17,7 +25,8 @@ use crate::migrate::source::FRAME_LIMIT;
 use crate::sys::process::random;
 use crate::sys::{nameless, tracked, unix};
 use crate::wire::channel::{INLINE_IN, NO_CALL, Request};
-use crate::wire::control::Outcome;
+use crate::wire::client::Client;
+use crate::wire::control::{Figures, Outcome};
 use crate::wire::frame::read_frame;
 use crate::wire::refusal::Refusal;
 
@@ -70,6 +79,9 @@ fn have(pid: i32) -> io::Result<Option<(Parked, File)>> {
 
 fn try_thaw(pid: i32, parked: &Parked, mut file: File) -> io::Result<()> {
     fault::point("thaw.begin")?;
+    if park::guest_mb(pid).is_some() {
+        return guest_at_home(pid, parked, &file);
+    }
     file.rewind()?;
     let mut reader = store::Reader::new(file, store::FROZEN)?;
     let meta: Meta = read_frame(&mut reader, FRAME_LIMIT)?;
@@ -90,6 +102,62 @@ fn try_thaw(pid: i32, parked: &Parked, mut file: File) -> io::Result<()> {
     arrival.restore(&mut deputies, Vdso::FromImage)?;
     arrival.resume(deputies)?;
     has_left(end)
+}
+
+fn guest_at_home(pid: i32, parked: &Parked, file: &File) -> io::Result<()> {
+    let (image, memory) = Memory::open(pid, file)?;
+    let mut deputies = deputies(pid, parked, &image)?;
+    settle(pid, &mut deputies)?;
+    let mut arrival = Arrival::new(pid, image, None)?;
+    arrival.check_files()?;
+    let loaded = fault::point("thaw.pages").and_then(|()| memory.load_into(&mut arrival));
+    if loaded.is_err() {
+        return loaded.and(make_idle(&arrival.meta, &memory.index, &mut deputies));
+    }
+    let end = park::take(pid, parked.fds[1])?;
+    arrival.restore(&mut deputies, Vdso::Unchanged)?;
+    arrival.resume(deputies)?;
+    has_left(end)
+}
+
+/// Sends a process that `freeze_guest` has frozen to the job's node. If that fails, it stays frozen.
+pub(crate) fn on_node(job: &OutJob, warden: &mut UnixStream, client: &mut Client) -> Outcome {
+    match try_on_node(job, warden, client) {
+        Ok(figures) => Outcome::Moved(figures),
+        Err(why) => outcome(job.pid, Err(why), "thawed"),
+    }
+}
+
+fn try_on_node(
+    job: &OutJob,
+    warden: &mut UnixStream,
+    client: &mut Client,
+) -> Result<Figures, Refusal> {
+    let (parked, file) = have(job.pid)?.ok_or(Refusal::passing(stubs::AWAY))?;
+    let (mut image, memory) = Memory::open(job.pid, &file)?;
+    // Its last host has left these in the form that home needs.
+    let seat = &image.seat;
+    if !job.plugs.is_empty() || !seat.held.is_empty() || seat.looks.iter().any(|it| it.read > 0) {
+        return Err(MoverError::ThawsAtHome.into());
+    }
+    image.journey.nmigs = job.nmigs;
+    let process = Process::new(job, &register(client)?);
+    let deputies = &mut deputies(job.pid, &parked, &image)?;
+    settle(job.pid, deputies)?;
+    // An earlier mover may have been killed before it discarded the stale pages of mapped files.
+    make_idle(&image, &memory.index, deputies)?;
+    deputies.iter_mut().try_for_each(|it| it.set_mask(!0))?;
+    let at_home = &memory.index.at_home;
+    // The stub closes the file when the new host makes the handover final.
+    send_saved(
+        &process,
+        image.clone(),
+        (&memory, at_home),
+        deputies,
+        warden,
+        client,
+    )
+    .inspect_err(|_| drop(make_idle(&image, &memory.index, deputies)))
 }
 
 /// Waits until the first thread has given up its channel, and with it all that held the process.

@@ -11,6 +11,7 @@ use crate::migrate::deputy::ticket::Ticket;
 use crate::migrate::deputy::{Deputy, Spare, StubFrame, checked};
 use crate::sys::ids::Fd;
 use crate::sys::ktls::Keys;
+use crate::sys::mem::word32;
 use crate::sys::socket::tcp_options;
 use crate::sys::{abi, outage, stub};
 use crate::wire::channel::{self, Request, Token};
@@ -279,6 +280,18 @@ impl Deputy {
     fn close_spare(&mut self, spare: Spare) -> io::Result<()> {
         self.close_recorded(spare.former, stub::SPARE, 4)?;
         self.close_recorded(spare.opened, stub::OPENED, 4)
+    }
+
+    /// Closes the fds that the stub has recorded for a handover, whoever began that.
+    pub(crate) fn close_handover_fds(&mut self) -> io::Result<()> {
+        let words = self.read_memory(self.base + stub::SPARE, 8)?;
+        if let spare @ 1.. = word32(&words, 0) {
+            self.close_recorded(spare.into(), stub::SPARE, 4)?;
+        }
+        match word32(&words, 4).checked_sub(1) {
+            Some(opened) => self.close_recorded(opened.into(), stub::OPENED, 4),
+            None => Ok(()),
+        }
     }
 
     /// Closes an fd and clears the `len` bytes of the stub that name it, in one request.

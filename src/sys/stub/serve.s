@@ -197,8 +197,6 @@ mos_stub_plain_end:
     lock cmpxchg dword ptr [rcx + 8], edx
     cmp eax, {fallen_back}
     je .Lstub_lost
-    cmp edx, {at_home}
-    jne 1f
     call .Lstub_unpark
     mov r14, [rbx + 88]
     mov rbp, [rbx + 96]

@@ -27,7 +27,14 @@ DIMENSIONS = {
     "call": {"map": 30, "imap": 25, "submit": 25, "callback": 20},
     # The cluster. Workers are moved by the program, or placed by mos, either as usual or
     # with too little memory at home.
-    "failure": {"none": 55, "kill": 44, "outage": 0.4, "cut": 0.2, "pause": 0.4},
+    "failure": {
+        "none": 47,
+        "drain": 8,
+        "kill": 44,
+        "outage": 0.4,
+        "cut": 0.2,
+        "pause": 0.4,
+    },
     "moment": {"first": 25, "middle": 40, "last": 20, "idle": 15},
     "point": {"before": 50, "after": 50},
     "option": {"none": 48, "retry-tasks": 42, "no-survive": 10},

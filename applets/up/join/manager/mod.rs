@@ -83,7 +83,7 @@ impl Manager {
             join_command: sbatch::join_command(&file.0)?,
             jobs: slurm.map(|it| Jobs::new(it, events.clone())),
             policy: Policy::new(limits),
-            waiting: waiting::start(&paths, events.clone())?,
+            waiting: waiting::start(&paths, options.has_command, events.clone())?,
             status: Status::new(&paths),
             agent: Some(agent),
             file: Some(file),

@@ -22,7 +22,7 @@ use crate::config::{BatchConf, Paths, host_name};
 use crate::link::control;
 use crate::node::measure_bandwidth;
 use crate::sys::unix::{self, SignalFd};
-use crate::sys::{room, socket};
+use crate::sys::{procfs, room, socket};
 use crate::wire::control::{FromMosd, ProcInfo, Target, ToMosd};
 use drain::Drain;
 use session::Session;
@@ -251,10 +251,15 @@ impl<'a> Node<'a> {
         let megabytes = guests.iter().map(|it| room::peak(it.pid)).sum::<u64>() as f64 / 1e6;
         let seconds =
             TRANSFER_FACTOR * megabytes / self.mb_per_s + SECONDS_PER_GUEST * guests.len() as f64;
+        let sizes = guests
+            .iter()
+            .filter_map(|it| procfs::own_bytes(it.pid).ok());
+        let guests_mb = (sizes.sum::<u64>() >> 20) as u32;
         self.session.update(|it| {
             it.usage = Usage {
                 running: load.running(),
                 room_mb: load.room_mb(),
+                guests_mb,
                 transfer: Duration::from_secs_f64(seconds),
             }
         });

@@ -28,6 +28,17 @@ pub fn lost(there: Ipv4Addr) -> String {
     format!("\nmosrun: Lost communication with {there}\n")
 }
 
+/// Gives that message to the stub at `first`.
+pub(crate) fn set_lost(pid: i32, first: u64, there: Ipv4Addr) -> io::Result<()> {
+    let text = lost(there);
+    mem::write_all(pid, first + stub::LOST.0, text.as_bytes())?;
+    mem::write_all(
+        pid,
+        first + stub::LOST_LEN,
+        &(text.len() as u32).to_le_bytes(),
+    )
+}
+
 /// Refuses a deputy. One that a mover has just given up, or died with, is none any more as soon as it runs: that is waited for.
 ///
 /// # Errors

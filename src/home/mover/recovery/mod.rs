@@ -21,6 +21,7 @@ pub(in crate::home) use self::appends::appended_files;
 pub(in crate::home) use self::state::{Protection, abandon, has_point};
 use crate::config::Paths;
 use crate::home::mover::capture::process::Process;
+use crate::home::mover::send_saved::send_saved;
 use crate::home::mover::{FromMover, OutJob, register};
 use crate::sys::cpu;
 use crate::sys::tracked;
@@ -43,8 +44,6 @@ enum RecoveryError {
     MissingReply,
     #[error("its last writes cannot be undone, because another process has changed {0}")]
     FileChanged(String),
-    #[error("a file that it maps is being written")]
-    NoLease,
 }
 
 impl From<RecoveryError> for io::Error {
@@ -102,5 +101,15 @@ fn recover(recovery: &RecoveryJob, warden: &mut UnixStream) -> Result<Outcome, R
     }
     let client = &mut Client::connect(&Paths::from_env())?;
     let process = Process::new(job, &register(client)?);
-    resume::on_node(&process, rewound, warden, client).map(Outcome::Moved)
+    let (memory, deputies) = (&rewound.memory, &mut rewound.deputies);
+    let at_home = memory.unchanged();
+    send_saved(
+        &process,
+        rewound.image,
+        (memory, &at_home),
+        deputies,
+        warden,
+        client,
+    )
+    .map(Outcome::Moved)
 }

@@ -8,6 +8,7 @@ use crate::home::mover::store::size::Size;
 use crate::image::Meta;
 use crate::image::store::{self, Aim};
 use crate::image::transfer::copier;
+use crate::sys::filesystems::Filesystem;
 use crate::sys::nameless;
 use crate::wire::frame::write_frame;
 
@@ -41,7 +42,12 @@ fn overwrite(mut file: &File, image: &Meta, aim: Aim) -> io::Result<()> {
     let mut writer = store::Writer::new(file, store::FROZEN, aim)?;
     write_frame(&mut writer, image)?;
     copier::send_own(image.seat.home.pid, image, &mut writer)?;
-    writer.finish()
+    writer.finish()?;
+    // A network filesystem may report a quota only now.
+    match Filesystem::of(file)?.is_local() {
+        true => Ok(()),
+        false => file.sync_data(),
+    }
 }
 
 fn is_full(error: &io::Error) -> bool {

@@ -32,6 +32,9 @@ const SCM_RIGHTS: i32 = 1;
 const VECTOR: u64 = 56;
 const BYTE: u64 = VECTOR + 16;
 
+/// The bits of the stub's `PARKED` word that say why. The others hold [`guest_mb`].
+const WHY_BITS: u32 = 2;
+
 /// A frozen process.
 pub struct Parked {
     /// Base of its first stub.
@@ -41,12 +44,27 @@ pub struct Parked {
     pub fds: Vec<u64>,
 }
 
-fn word(why: Frozen) -> u32 {
-    match why {
+fn set_word(pid: i32, base: u64, why: Frozen, guest_mb: u32) -> io::Result<()> {
+    let why = match why {
         Frozen::Automatic => 2,
         Frozen::Preempted => 3,
         _ => 1,
-    }
+    };
+    mem::write_all(
+        pid,
+        base + stub::PARKED,
+        &(guest_mb << WHY_BITS | why).to_le_bytes(),
+    )
+}
+
+fn word(pid: i32, base: u64) -> io::Result<u32> {
+    mem::read_word(pid, base + stub::PARKED).map(|it| it as u32)
+}
+
+/// The size of a process that was frozen as it left a server. `None` for any other process.
+pub(crate) fn guest_mb(pid: i32) -> Option<u32> {
+    let word = word(pid, parked(pid).ok()??.base).ok()?;
+    Some(word >> WHY_BITS).filter(|it| *it > 0)
 }
 
 /// Whether and why a process is frozen.
@@ -79,9 +97,7 @@ pub fn parked(pid: i32) -> io::Result<Option<Parked>> {
     let Some(base) = stubs::deputy(pid)? else {
         return Ok(None);
     };
-    let mut reason = [0; 4];
-    mem::read_exact(pid, base + stub::PARKED, &mut reason)?;
-    let why = match u32::from_le_bytes(reason) {
+    let why = match word(pid, base)? % (1 << WHY_BITS) {
         0 => return Ok(None),
         2 => Frozen::Automatic,
         3 => Frozen::Preempted,
@@ -111,7 +127,7 @@ fn record(pid: i32, base: u64) -> io::Result<Vec<u64>> {
 ///
 /// When the process is gone.
 pub fn set_why(pid: i32, parked: &Parked, why: Frozen) -> io::Result<()> {
-    mem::write_all(pid, parked.base + stub::PARKED, &word(why).to_le_bytes())
+    set_word(pid, parked.base, why, word(pid, parked.base)? >> WHY_BITS)
 }
 
 /// A copy of one of its descriptors.
@@ -125,19 +141,39 @@ pub fn take(pid: i32, fd: u64) -> io::Result<OwnedFd> {
 
 /// Makes a process hold itself. On failure it does not, and its threads are the caller's as before.
 pub fn park(pid: i32, held: &mut [HeldThread], image: &File, why: Frozen) -> Result<(), Refusal> {
-    let count = held.len() + 1;
+    hold(
+        pid,
+        Vec::from_iter(held.iter_mut().map(|it| &mut it.deputy)),
+        image,
+        (why, None),
+    )
+}
+
+/// Like [`park`]. `guest_bytes` is the size of a process that comes from a server.
+pub(crate) fn hold(
+    pid: i32,
+    mut deputies: Vec<&mut Deputy>,
+    image: &File,
+    (why, guest_bytes): (Frozen, Option<u64>),
+) -> Result<(), Refusal> {
+    let count = deputies.len() + 1;
     if count > MOST_FDS {
         return Err(MoverError::TooManyThreads.into());
     }
     // Two more for the way there.
     seize::free_descriptors(pid, count + 2)?;
-    let base = held[0].deputy.base;
+    let base = deputies[0].base;
     mem::write_all(pid, base + PARKING, &[0; HEADER])?;
-    mem::write_all(pid, base + stub::PARKED, &word(why).to_le_bytes())?;
-    let (ours, theirs) = pair(pid, &mut held[0].deputy)?;
+    set_word(
+        pid,
+        base,
+        why,
+        guest_bytes.map_or(0, |it| (it >> 20) as u32 + 1),
+    )?;
+    let (ours, theirs) = pair(pid, deputies[0])?;
     // Asked first: channels that lay in its socket unasked for would never end, and it would wait in its stubs for good.
-    ask_to_receive(&mut held[0].deputy, theirs, count as u64)?;
-    let ends = held.iter().map(|thread| thread.deputy.end());
+    ask_to_receive(deputies[0], theirs, count as u64)?;
+    let ends = deputies.iter().map(|deputy| deputy.end());
     let fds: Vec<BorrowedFd<'_>> = [image.as_fd()].into_iter().chain(ends).collect();
     let sent = socket::send_with_fds(&ours, b"P", &fds);
     // It waits no longer for what could not be sent.
@@ -145,7 +181,7 @@ pub fn park(pid: i32, held: &mut [HeldThread], image: &File, why: Frozen) -> Res
     if let Err(error) = fault::point("freeze.sent") {
         log::info!("process {pid} frozen despite an error: {error}");
     }
-    let first = &mut held[0].deputy;
+    let first = &mut *deputies[0];
     let (received, _) = first.answer()?;
     first.call(abi::SYS_CLOSE, [theirs, 0, 0, 0, 0, 0])?;
     sent.and(checked(received))?;

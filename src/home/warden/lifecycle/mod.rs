@@ -7,6 +7,7 @@
 
 mod checkpoint;
 mod checks;
+mod freeze;
 mod location;
 mod loss;
 mod memory;

@@ -253,6 +253,9 @@ impl Warden {
         match task {
             None => {}
             Some(Task::Local) => self.on_local_outcome(pid, outcome),
+            Some(Task::FreezeGuest { is_evicted }) => {
+                self.on_guest_frozen(pid, &outcome, is_evicted)
+            }
             Some(Task::Outbound(departure)) => {
                 if outcome.is_done() {
                     self.leases.transfer(id, &self.tree, pid);
@@ -304,6 +307,10 @@ impl Warden {
             let target = self.tree.get(pid).and_then(Process::target);
             let wanted = target.is_some_and(|to| to != Target::Continue);
             self.on_local_outcome(pid, killed_mover(frozen == wanted));
+        }
+        if mover.is_freezing_guest() {
+            let is_frozen = park::why_once_settled(pid.0) != Frozen::No;
+            self.on_guest_frozen(pid, &killed_mover(is_frozen), false);
         }
         let remote = self.tree.is(pid, |process| !process.is_home());
         if was_departing {

@@ -74,7 +74,9 @@ impl Warden {
         if !self.tree.is_alive(pid) {
             return;
         }
-        if let Err(why) = self.find_room(pid, demand, now) {
+        if let Some(why) = self.reason_to_freeze(&offer, now) {
+            self.freeze_guest(offer, why);
+        } else if let Err(why) = self.find_room(pid, demand, now) {
             if let Some(mut offer) = self.returns.hold(offer, now) {
                 let why = format!("{}: {why}", ImageError::HomeOutOfMemory);
                 // Otherwise the host sees the connection end.

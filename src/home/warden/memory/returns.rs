@@ -142,6 +142,8 @@ pub(crate) struct Returns {
     failures: HashMap<Pid, Backoff>,
     /// How many required returns have failed for other reasons than memory, and when the first did.
     errors: HashMap<Pid, (u32, Instant)>,
+    /// The attempts to freeze a process in place of its return.
+    failed_freezes: HashMap<Pid, Instant>,
     turns: HashMap<Pid, Backoff>,
     /// When each process was last sent away to make room.
     displaced: HashMap<Pid, Instant>,
@@ -223,9 +225,14 @@ impl Returns {
         if offer.demand.urgency != Urgency::Required || now >= offer.received_at + HOLD {
             return Some(offer);
         }
+        self.defer(offer, now);
+        None
+    }
+
+    /// Keeps an offer of any urgency until the next poll.
+    pub fn defer(&mut self, offer: Offer, now: Instant) {
         self.poll_at.get_or_insert(now + POLL_INTERVAL);
         self.held.push(offer);
-        None
     }
 
     /// The held offers, longest wait first, if they are to be examined again.
@@ -244,6 +251,18 @@ impl Returns {
 
     pub fn on_admitted(&mut self, pid: Pid, demand: Demand) {
         self.admitted.insert(pid, demand);
+    }
+
+    /// Returns true the first time.
+    pub fn on_failed_freeze(&mut self, pid: Pid, now: Instant) -> bool {
+        self.failed_freezes.insert(pid, now).is_none()
+    }
+
+    /// After a failure, an ordinary return is tried for a while.
+    pub fn may_freeze(&self, pid: Pid, now: Instant) -> bool {
+        self.failed_freezes
+            .get(&pid)
+            .is_none_or(|at| now >= *at + EXPIRY / 2)
     }
 
     /// A transfer has run out of memory, although it seemed to fit.
@@ -275,6 +294,7 @@ impl Returns {
     pub fn on_returned(&mut self, pid: Pid, now: Instant) {
         let asked_at = self.waits.remove(&pid).map_or(now, |it| it.since);
         self.failures.remove(&pid);
+        self.failed_freezes.remove(&pid);
         self.errors.remove(&pid);
         self.admitted.remove(&pid);
         // Processes that need home all the time must not spend it on migrations.
@@ -431,6 +451,7 @@ impl Returns {
         self.waits.remove(&pid);
         self.admitted.remove(&pid);
         self.failures.remove(&pid);
+        self.failed_freezes.remove(&pid);
         self.errors.remove(&pid);
         self.turns.remove(&pid);
         self.displaced.remove(&pid);

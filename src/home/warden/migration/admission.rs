@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 
 use crate::home::mover::Freeze;
 use crate::home::mover::capture::shared;
+use crate::home::mover::store::park;
 use crate::home::warden::migration::Movers;
 use crate::home::warden::tree::{Process, Request, Tree, is_stopped};
 use crate::image::capture::check;
@@ -13,6 +14,7 @@ use crate::sys::ids::Pid;
 use crate::sys::{lent, probe, process, procfs};
 use crate::syscall::table::process::TRACES;
 use crate::wire::control::{After, Frozen, Outcome, Target};
+use crate::wire::hints;
 use crate::wire::refusal::Refusal;
 
 pub const STOPPED: &str = "it is stopped";
@@ -91,7 +93,11 @@ pub fn admit(
         return match request.to {
             Target::Continue => Admission::Thaw,
             Target::Freeze { why, .. } => Admission::Refreeze(why),
-            Target::Node(node) if node != home => refuse("it is frozen"),
+            Target::Node(node) if node != home => match waiting_guest_mb(process) {
+                Some(_) if is_stopped(pid) => refuse(STOPPED),
+                Some(_) => Admission::Proceed,
+                None => refuse("it is frozen"),
+            },
             Target::Save(_) => refuse("it is frozen"),
             _ => Admission::Report(Outcome::Done),
         };
@@ -105,6 +111,11 @@ pub fn admit(
         }
         _ => Admission::Proceed,
     }
+}
+
+/// The size of a frozen process that may go from its file to a node.
+fn waiting_guest_mb(process: &Process) -> Option<u32> {
+    park::guest_mb(process.pid().0).filter(|_| process.frozen() == Frozen::Preempted)
 }
 
 /// Returns `None` if there is nothing to do.
@@ -158,7 +169,8 @@ pub fn obstacle(tree: &Tree, movers: &Movers, pid: Pid) -> Option<String> {
         return None;
     }
     if process.frozen() != Frozen::No {
-        return Some("it is frozen".to_owned());
+        let size = waiting_guest_mb(process);
+        return Some(size.map_or("it is frozen".to_owned(), hints::describe_frozen_guest));
     }
     let last = process.last_refusal();
     match shared::areas_to_check(pid.0) {

@@ -15,6 +15,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 
 pub use self::interrupt::Interruption;
+use crate::home::mover::freeze_guest::FreezeJob;
 use crate::home::mover::recovery::RecoveryJob;
 use crate::home::mover::{FromMover, Job, OutJob};
 use crate::home::warden::link::read_once;
@@ -44,6 +45,10 @@ pub enum Task {
     Recovery(Departure),
     /// A freeze, thaw or checkpoint.
     Local,
+    /// A return that ends in a freeze file.
+    FreezeGuest {
+        is_evicted: bool,
+    },
     /// A return or restart. Also any mover that only sends remaining pages.
     Inbound,
 }
@@ -81,6 +86,10 @@ impl Mover {
 
     pub fn is_local(&self) -> bool {
         matches!(self.task, Task::Local)
+    }
+
+    pub(crate) fn is_freezing_guest(&self) -> bool {
+        matches!(self.task, Task::FreezeGuest { .. }) && self.succeeded.is_none()
     }
 
     pub(crate) fn is_recovering(&self) -> bool {
@@ -152,6 +161,24 @@ impl Movers {
         let text = ron::to_string(job).map_err(io::Error::other)?;
         self.start(id, (Pid(pid), task), &[RecoveryJob::ARGUMENT, &text], None)
             .map(drop)
+    }
+
+    pub(crate) fn spawn_freeze(
+        &mut self,
+        id: MoverId,
+        job: &FreezeJob,
+        is_evicted: bool,
+        connection: OwnedFd,
+    ) -> io::Result<()> {
+        let text = ron::to_string(job).map_err(io::Error::other)?;
+        let args = [FreezeJob::ARGUMENT, &text];
+        self.start(
+            id,
+            (Pid(job.pid), Task::FreezeGuest { is_evicted }),
+            &args,
+            Some(connection),
+        )
+        .map(drop)
     }
 
     fn start(

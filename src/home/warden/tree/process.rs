@@ -232,6 +232,7 @@ impl Process {
         if self.settings.nmigs == nmigs {
             (self.place, self.host) = (Place::Away(node), None);
             self.settings.nmigs += 1;
+            self.frozen = Frozen::No;
         }
     }
 
@@ -241,6 +242,7 @@ impl Process {
         if current {
             (self.place, self.host) = (Place::Away(node), Some(host));
             (self.settings.nmigs, self.guest_stopped) = (nmigs, stopped);
+            self.frozen = Frozen::No;
         }
         current
     }

@@ -1,0 +1,474 @@
+//! Freezes the processes that would compute on node 1 for lack of a node, and sends them to the next
+//! one that has room, like the evicted guests that wardens have frozen.
+//! Reports those that compute here nevertheless.
+//!
+//! This runs on a thread of its own, because a freeze takes as long as the disk needs.
+
+mod orders;
+mod space;
+mod turns;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::mpsc::Sender;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use rustix::fs::{FlockOperation, flock};
+
+use super::manager::Event;
+use super::messages::Usage;
+use crate::applets::cluster;
+use crate::applets::up::verify::client;
+use crate::config::{Paths, joining};
+use crate::sys::unix::{self, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM};
+use crate::sys::{abi, procfs, room};
+use crate::wire::control::{FromMosd, Frozen, Place, ProcInfo, Target, ToMosd};
+use crate::wire::hints;
+use orders::{Failure, Order};
+use space::Space;
+use turns::{Guest, Turns, Verdict};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The nodes' reports need this long to show new guests.
+const REPORT_DELAY: Duration = Duration::from_secs(3);
+/// A process computes if it runs or is runnable for this part of the time.
+const BUSY: f64 = 0.5;
+/// How long it may do so here before it is frozen, and before it is reported.
+const FREEZE_AFTER: Duration = Duration::from_secs(3);
+const REPORT_AFTER: Duration = Duration::from_secs(20);
+/// The CPU time for which wardens keep a job's only process at home, because it may be about to
+/// start workers.
+const SETUP: Duration = Duration::from_secs(30);
+/// How long a process is not frozen after a failure, or while it handles a signal.
+const EXEMPTION: Duration = Duration::from_secs(30);
+/// These end the command, even if no machine has the memory to run its handler.
+const FINAL: u64 = abi::bit(SIGINT) | abi::bit(SIGQUIT) | abi::bit(SIGTERM);
+/// A handler for one of these must not wait for a node.
+const URGENT: u64 = FINAL | abi::bit(SIGHUP);
+/// After this many refusals, a process is sent through this machine's memory once.
+const DIRECT_ATTEMPTS: u32 = 2;
+const FREEZE: Target = Target::Freeze {
+    why: Frozen::Preempted,
+    kill: None,
+};
+
+/// Numbers of processes on node 1.
+#[derive(Clone, Copy, Default)]
+pub struct Demand {
+    pub computing: usize,
+    pub frozen: usize,
+}
+
+/// A node that takes guests.
+#[derive(Clone, Copy)]
+pub struct Server {
+    pub address: Ipv4Addr,
+    pub cpus: f64,
+    pub usage: Usage,
+}
+
+#[derive(Clone, Default)]
+struct Input {
+    servers: Vec<Server>,
+    /// `None` while the cluster starts or ends. No process is kept frozen then.
+    has_work: Option<bool>,
+    is_last: bool,
+}
+
+impl Input {
+    /// Whether a process should wait instead of computing here.
+    fn must_wait(&self, megabytes: u32) -> bool {
+        self.has_work.is_some()
+            && self.servers.iter().all(|it| it.usage.room_mb < megabytes)
+            && turns::is_worth_waiting(&self.servers, megabytes)
+    }
+
+    /// Chooses the least loaded server with room, and counts the process there.
+    fn reserve(&mut self, megabytes: u32) -> Option<Ipv4Addr> {
+        let load = |it: &Server| f64::from(it.usage.running + 100) / it.cpus;
+        let fitting = self
+            .servers
+            .iter_mut()
+            .filter(|it| it.usage.room_mb >= megabytes);
+        let server = fitting.min_by(|a, b| load(a).total_cmp(&load(b)))?;
+        server.usage.room_mb -= megabytes;
+        server.usage.guests_mb += megabytes;
+        server.usage.running += 100;
+        Some(server.address)
+    }
+}
+
+pub struct Handle {
+    input: Arc<Mutex<Input>>,
+    thread: JoinHandle<()>,
+}
+
+pub fn start(paths: &Paths, has_command: bool, events: Sender<Event>) -> io::Result<Handle> {
+    let input = Arc::<Mutex<Input>>::default();
+    let mut waiting = Waiting {
+        paths: paths.clone(),
+        has_command,
+        thaw_lock: File::create(joining::thaw_lock(paths))?,
+        space: Space::new(paths)?,
+        turns: Turns::default(),
+        input: Arc::clone(&input),
+        events,
+        processes: BTreeMap::new(),
+        demand: Demand::default(),
+        reported: BTreeSet::new(),
+    };
+    let thread = thread::Builder::new().spawn(move || waiting.run())?;
+    Ok(Handle { input, thread })
+}
+
+impl Handle {
+    pub fn update(&self, servers: Vec<Server>, has_work: Option<bool>) {
+        let mut input = self.input.lock().unwrap_or_else(PoisonError::into_inner);
+        (input.servers, input.has_work) = (servers, has_work);
+    }
+
+    /// Thaws the remaining processes, since nothing else would.
+    pub fn stop(self) {
+        *self.input.lock().unwrap_or_else(PoisonError::into_inner) = Input {
+            is_last: true,
+            ..Input::default()
+        };
+        self.thread.thread().unpark();
+        let _ = self.thread.join();
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Wait {
+    since: Instant,
+    megabytes: u32,
+    /// It can go from its file to a node, without passing through this machine's memory.
+    is_direct: bool,
+    /// It was frozen while nothing computed, so it needs no new node.
+    is_idle: bool,
+    /// A guest has been frozen to make room for it.
+    has_turn: bool,
+    refusals: u32,
+}
+
+impl Wait {
+    fn new(megabytes: u32) -> Wait {
+        Wait {
+            since: Instant::now(),
+            megabytes,
+            is_direct: false,
+            is_idle: false,
+            has_turn: false,
+            refusals: 0,
+        }
+    }
+}
+
+#[derive(Default)]
+struct Process {
+    /// The nanoseconds for which it has run or been runnable, and when they were read.
+    sample: Option<(u64, Instant)>,
+    busy_since: Option<Instant>,
+    away_since: Option<Instant>,
+    /// Set while it is frozen for lack of a node.
+    wait: Option<Wait>,
+    exempt_until: Option<Instant>,
+    /// Why it was last not frozen, or not migrated.
+    refusal: Option<String>,
+}
+
+impl Process {
+    fn follow(&mut self, info: &ProcInfo, input: &Input, now: Instant) {
+        self.wait.take_if(|_| info.frozen != Frozen::Preempted);
+        if let Some(megabytes) = info.stays.as_deref().and_then(hints::frozen_guest_mb) {
+            let is_idle = input.has_work == Some(false);
+            let wait = self.wait.get_or_insert(Wait {
+                is_idle,
+                ..Wait::new(megabytes)
+            });
+            (wait.megabytes, wait.is_direct) = (megabytes, true);
+        }
+        let is_away = matches!(info.place, Place::Away(_));
+        self.away_since = is_away.then(|| self.away_since.unwrap_or(now));
+        if !runs_here(info) {
+            (self.sample, self.busy_since) = (None, None);
+        }
+    }
+
+    /// `is_first`: it may leave but never has, and no other process needs a CPU.
+    fn sample(&mut self, pid: i32, is_first: bool, now: Instant) -> io::Result<()> {
+        let stat = procfs::stat(pid)?;
+        // The scheduler's statistics cover only the main thread.
+        let waited = procfs::schedule(pid).map_or(0, |it| it.1);
+        let wanted = stat.utime_ns + stat.stime_ns + waited;
+        let is_busy = match self.sample.replace((wanted, now)) {
+            Some((before, at)) => {
+                wanted.saturating_sub(before) as f64 >= BUSY * (now - at).as_nanos() as f64
+            }
+            None => stat.state == b'R',
+        };
+        let is_setup = is_first && Duration::from_nanos(stat.utime_ns + stat.stime_ns) < SETUP;
+        let since = self.busy_since.filter(|_| !is_setup).unwrap_or(now);
+        self.busy_since = is_busy.then_some(since);
+        Ok(())
+    }
+
+    fn has_computed_for(&self, time: Duration) -> bool {
+        self.busy_since.is_some_and(|it| it.elapsed() >= time)
+    }
+}
+
+struct Waiting {
+    paths: Paths,
+    has_command: bool,
+    thaw_lock: File,
+    space: Space,
+    turns: Turns,
+    input: Arc<Mutex<Input>>,
+    events: Sender<Event>,
+    processes: BTreeMap<i32, Process>,
+    demand: Demand,
+    /// The reasons that the user has been given.
+    reported: BTreeSet<String>,
+}
+
+impl Waiting {
+    fn input(&self) -> Input {
+        (self.input.lock().unwrap_or_else(PoisonError::into_inner)).clone()
+    }
+
+    fn run(&mut self) {
+        loop {
+            let input = self.input();
+            let is_last = input.is_last;
+            let operation = input
+                .has_work
+                .map_or(FlockOperation::Unlock, |_| FlockOperation::LockExclusive);
+            // Without the lock, evicted guests return in the ordinary way.
+            let _ = flock(&self.thaw_lock, operation);
+            let guests_mb = input.servers.iter().map(|it| u64::from(it.usage.guests_mb));
+            if let Some(warning) = self.space.check(guests_mb.sum(), room_mb().into()) {
+                eprintln!("mos up: {warning}");
+            }
+            let orders = self
+                .list()
+                .map(|it| self.decide(&it, input))
+                .unwrap_or_default();
+            let pause = if orders.is_empty() {
+                INTERVAL
+            } else {
+                REPORT_DELAY
+            };
+            self.execute(orders);
+            if is_last {
+                return;
+            }
+            thread::park_timeout(pause);
+        }
+    }
+
+    fn list(&mut self) -> io::Result<Vec<ProcInfo>> {
+        let (local, guests) = (true, false);
+        let FromMosd::Procs { procs, .. } =
+            client(&self.paths)?.ask(&ToMosd::List { local, guests })?
+        else {
+            return Err(cluster::unexpected());
+        };
+        // A list omits the processes of a warden that is restarting.
+        let listed = BTreeSet::from_iter(procs.iter().map(|it| it.pid));
+        let is_frozen = |pid, it: &Process| it.wait.is_some() && procfs::stat(pid).is_ok();
+        self.processes
+            .retain(|pid, it| listed.contains(pid) || is_frozen(*pid, it));
+        Ok(procs)
+    }
+
+    fn decide(&mut self, listed: &[ProcInfo], mut input: Input) -> Vec<Order> {
+        let (now, mut orders) = (Instant::now(), Vec::new());
+        let (mut guests, mut frozen) = (Vec::new(), Vec::new());
+        let before = std::mem::take(&mut self.demand);
+        let is_alone = before.computing + before.frozen <= 1;
+        for info in listed {
+            let (pid, process) = (info.pid, self.processes.entry(info.pid).or_default());
+            let is_free = !info.locked && info.stays.is_none();
+            let is_first = is_alone && info.nmigs == 0 && is_free;
+            let may_freeze = is_free
+                && info.frozen == Frozen::No
+                && process.exempt_until.is_none_or(|it| now >= it);
+            process.follow(info, &input, now);
+            if let Some(wait) = process.wait {
+                frozen.push((wait.since, pid));
+            } else if let (Place::Away(node), Some(since)) = (info.place, process.away_since) {
+                guests.extend(may_freeze.then(|| Guest {
+                    pid,
+                    node,
+                    stayed: now - since,
+                }));
+            } else if runs_here(info) && process.sample(pid, is_first, now).is_ok() {
+                self.demand.computing += usize::from(process.busy_since.is_some());
+                let megabytes = (procfs::own_bytes(pid).unwrap_or(0) >> 20) as u32 + 1;
+                if may_freeze
+                    && process.has_computed_for(FREEZE_AFTER)
+                    && input.must_wait(megabytes)
+                {
+                    orders.push(Order {
+                        pid,
+                        megabytes,
+                        targets: vec![FREEZE],
+                    });
+                } else if process.has_computed_for(REPORT_AFTER) {
+                    let why = reason(info, process);
+                    report(&mut self.reported, pid, "computes on this machine", why);
+                }
+            }
+        }
+        frozen.sort_unstable();
+        self.turns.observe(&input.servers);
+        for (_, pid) in &frozen {
+            orders.extend(self.decide_frozen(*pid, frozen.len(), &mut input, &guests));
+        }
+        let _ = self.events.send(Event::Demand(self.demand));
+        orders
+    }
+
+    /// Call for each of the `count` frozen processes, the longest wait first.
+    fn decide_frozen(
+        &mut self,
+        pid: i32,
+        count: usize,
+        input: &mut Input,
+        guests: &[Guest],
+    ) -> Option<Order> {
+        // A stopped process cannot be thawed.
+        procfs::stat(pid).ok().filter(|it| it.state != b'T')?;
+        let process = self.processes.get_mut(&pid)?;
+        let wait = process.wait.as_mut()?;
+        let (megabytes, fits_here) = (wait.megabytes, wait.megabytes <= room_mb());
+        let mut order = Order {
+            pid,
+            megabytes,
+            targets: vec![Target::Continue],
+        };
+        let is_signalled = pending_signals(pid) & URGENT != 0;
+        if is_signalled {
+            process.exempt_until = Some(Instant::now() + EXEMPTION);
+        }
+        if let Some(node) = input.reserve(megabytes) {
+            if wait.is_direct && wait.refusals < DIRECT_ATTEMPTS {
+                order.targets.clear();
+            }
+            order.targets.push(Target::Node(node));
+            self.demand.computing += 1;
+            return Some(order);
+        }
+        if is_signalled || input.has_work.is_none() || wait.is_idle && fits_here {
+            return Some(order);
+        }
+        self.demand.frozen += 1;
+        // One that was frozen here has fitted before.
+        let request = (
+            megabytes,
+            wait.since.elapsed(),
+            fits_here || !wait.is_direct,
+        );
+        let order = match self.turns.decide(request, count, &input.servers, guests) {
+            Verdict::Wait => None,
+            Verdict::ThawAtHome => return Some(order),
+            Verdict::Displace(pid) => Some(Order {
+                pid,
+                megabytes: 0,
+                targets: vec![FREEZE],
+            }),
+        };
+        wait.has_turn |= order.is_some();
+        if wait.has_turn && turns::is_worth_waiting(&input.servers, megabytes) {
+            // The later ones must not take the room that is being made.
+            input.servers.clear();
+        }
+        order
+    }
+
+    fn execute(&mut self, mut orders: Vec<Order>) {
+        orders.sort_by_key(|it| it.targets[0] != FREEZE);
+        while !orders.is_empty() {
+            let results = orders::execute_some(&self.paths, &orders, room_mb());
+            for (order, result) in orders.drain(..results.len()).zip(results) {
+                result.into_iter().for_each(|it| self.on_result(&order, it));
+            }
+            // The others are decided anew if their node is leaving by now.
+            let servers = self.input().servers;
+            let is_gone = |to: &Target| matches!(to, Target::Node(node) if servers.iter().all(|it| it.address != *node));
+            if orders.iter().flat_map(|it| &it.targets).any(is_gone) {
+                return;
+            }
+        }
+    }
+
+    fn on_result(&mut self, order: &Order, result: Result<(), Failure>) {
+        let (pid, process) = (order.pid, self.processes.entry(order.pid).or_default());
+        (process.sample, process.busy_since) = (None, None);
+        let Err((target, why)) = result else {
+            process.wait = (order.targets[0] == FREEZE).then(|| Wait::new(order.megabytes));
+            return process.refusal = None;
+        };
+        process.refusal = Some(why.clone());
+        if let Some(wait) = &mut process.wait {
+            wait.refusals = (wait.refusals + 1) % (DIRECT_ATTEMPTS + 1);
+        }
+        match target {
+            FREEZE => {
+                process.exempt_until = Some(Instant::now() + EXEMPTION);
+                let why = format!("{why}; FREEZE_DIR selects the directory");
+                report(
+                    &mut self.reported,
+                    pid,
+                    "cannot be frozen, and continues where it is",
+                    why,
+                );
+            }
+            Target::Continue if self.has_command && pending_signals(pid) & FINAL != 0 => {
+                eprintln!(
+                    "mos up: process {pid} is killed, because it cannot be thawed for its signal: {why}"
+                );
+                let _ = unix::kill(pid, SIGKILL);
+            }
+            Target::Continue => report(&mut self.reported, pid, "cannot be thawed yet", why),
+            _ => {}
+        }
+    }
+}
+
+fn runs_here(info: &ProcInfo) -> bool {
+    info.place == Place::Home && !info.frozen.is_frozen()
+}
+
+/// The memory that thawed processes may take on this machine: half of what is free.
+fn room_mb() -> u32 {
+    (room::available().unwrap_or(0) >> 21) as u32
+}
+
+fn pending_signals(pid: i32) -> u64 {
+    procfs::status(pid).map_or(0, |it| (it.shared_pending | it.pending) & !it.ignored)
+}
+
+fn reason(info: &ProcInfo, process: &Process) -> String {
+    let locked = info.locked.then(|| "it is locked (mosrun -L)".into());
+    let returned = (info.returns.as_ref()).map(|it| format!("it has had to return: {}", it.why));
+    (locked
+        .or(info.stays.clone())
+        .or(process.refusal.clone())
+        .or(returned))
+    .unwrap_or_else(|| "no node has room for it, or would run it faster".into())
+}
+
+/// Each reason is given once, for the first process that has it.
+fn report(reported: &mut BTreeSet<String>, pid: i32, what: &str, why: String) {
+    if let Ok(name) = procfs::comm(pid)
+        && reported.insert(why.clone())
+    {
+        eprintln!("mos up: process {pid} ({name}) {what}: {why}");
+    }
+}

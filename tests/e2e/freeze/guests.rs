@@ -1,0 +1,107 @@
+//! In a cluster that machines join, a guest goes to its file and on to a node without running at home.
+
+use super::*;
+use crate::support::fixtures::freeze::{PREEMPT, act_as_manager};
+
+const SIZE_MB: u64 = 24;
+
+fn start(cluster: &Cluster, variables: &[(&str, &str)]) -> Counter {
+    Counter::start_there(cluster, "2", &SIZE_MB.to_string(), variables)
+}
+
+fn finish(counter: Counter, context: &str) {
+    counter.wait_to_grow();
+    assert_eq!(images(counter.pid()), 0, "{context}");
+    counter.tell_to_stop();
+    assert_eq!(counter.wait(), Ended::Well, "{context}");
+}
+
+#[test]
+fn an_evicted_guest_is_never_loaded_at_home() {
+    isolate!();
+    let cluster = Cluster::start(3);
+    let _lock = act_as_manager(&cluster, 3);
+    let counter = start(&cluster, &[]);
+    let pid = counter.pid();
+    assert!(cluster.tool(2, &["mosctl", "evacuate"]).status.success());
+    wait_until("it is frozen", || {
+        frozen(&cluster, pid) == Some(Frozen::Preempted)
+    });
+    let refusal = order(&cluster, pid as i32, Target::Node(cluster.address(2)));
+    assert!(matches!(refusal, Some(Outcome::Stayed(_))), "{refusal:?}");
+    assert_eq!((images(pid), counter.grows()), (1, false));
+    for _ in 0..2 {
+        done(&cluster, pid, Target::Node(cluster.address(3)));
+        counter.wait_to_grow();
+        assert_eq!((images(pid), frozen(&cluster, pid)), (0, Some(Frozen::No)));
+        done(&cluster, pid, PREEMPT);
+    }
+    assert!(status_field(pid, "VmHWM") < SIZE_MB << 10);
+    done(&cluster, pid, Target::Continue);
+    finish(counter, "at home");
+}
+
+#[test]
+fn an_evicted_guest_returns_if_it_cannot_wait() {
+    isolate!();
+    for has_manager in [false, true] {
+        let cluster = Cluster::start(2);
+        let _lock = Some(act_as_manager(&cluster, 2)).filter(|_| has_manager);
+        let directory = if has_manager {
+            "/no/such/directory"
+        } else {
+            ""
+        };
+        let counter = start(&cluster, &[("FREEZE_DIR", directory)]);
+        assert!(cluster.tool(2, &["mosctl", "evacuate"]).status.success());
+        counter.wait_to_grow();
+        let said = counter.said();
+        assert_eq!(
+            said.contains("cannot freeze to /no/such"),
+            has_manager,
+            "{said}"
+        );
+    }
+}
+
+#[test]
+fn a_failed_mover_leaves_one_copy() {
+    isolate!();
+    let cluster = Cluster::start(3);
+    let _lock = act_as_manager(&cluster, 3);
+    for point in FREEZE_POINTS.iter().filter(|it| it.starts_with("freeze")) {
+        for fault in [point.to_string(), format!("{point}:die")] {
+            let counter = Counter::start_there(&cluster, "2", "1", &[("MOS_FAULT", &fault)]);
+            let pid = counter.pid();
+            let is_frozen = order(&cluster, pid as i32, PREEMPT).unwrap().is_done();
+            assert_eq!(
+                frozen(&cluster, pid).unwrap().is_frozen(),
+                is_frozen,
+                "{fault}"
+            );
+            done(&cluster, pid, Target::Node(cluster.address(3)));
+            finish(counter, &fault);
+        }
+    }
+}
+
+#[test]
+fn a_failed_host_leaves_it_frozen() {
+    isolate!();
+    let mut cluster = Cluster::start(3);
+    let _lock = act_as_manager(&cluster, 3);
+    let counter = start(&cluster, &[]);
+    let pid = counter.pid();
+    done(&cluster, pid, PREEMPT);
+    for point in ["target.pages", "target.take", "target.start"] {
+        cluster.kill_node(3);
+        cluster.variables = vec![("MOS_FAULT", format!("{point}:die").leak())];
+        cluster.start_node(3);
+        cluster.wait_all_alive();
+        let outcome = order(&cluster, pid as i32, Target::Node(cluster.address(3)));
+        assert!(matches!(outcome, Some(Outcome::Stayed(_))), "{point}");
+        assert_eq!(frozen(&cluster, pid), Some(Frozen::Preempted), "{point}");
+    }
+    done(&cluster, pid, Target::Continue);
+    finish(counter, "at home");
+}
