@@ -5,6 +5,9 @@ exec </dev/null
 ulimit -c 0
 # Nothing is built twice here.
 export CARGO_INCREMENTAL=0
+# For the tools that Debian does not package.
+PYPI_TOOLS=$PWD/target/tools/pypi
+PATH=$PATH:$PYPI_TOOLS/bin
 
 is_root() { [ "$(id -u)" = 0 ]; }
 can_install() { is_root && command -v apt-get >/dev/null; }
@@ -22,6 +25,8 @@ stage_setup() {
         bc bindfs btrfs-progs bzip2 dc e2fsprogs fuse3 gawk git iproute2 lua5.4 m4 make mandoc musl-tools \
         nftables ninja-build openssh-client openssh-server parallel python3-joblib python3-numpy python3-venv \
         socat sqlite3 squashfs-tools systemd time tzdata xz-utils zstd
+    [ -x "$PYPI_TOOLS/bin/pip" ] || /usr/bin/python3 -m venv "$PYPI_TOOLS"
+    "$PYPI_TOOLS/bin/pip" install --quiet py-spy==0.4.4
 }
 
 # Runs a cargo command whose tests must not run as root.
