@@ -98,6 +98,9 @@ pub(crate) const CHILD_POINT: &str = "recovery.child";
 pub(crate) const BATCH_POINT: &str = "recovery.batch";
 pub(crate) const GAP_POINT: &str = "recovery.gap";
 
+/// A recovery point that could be omitted is about to be stored. A failure makes it too expensive.
+pub(crate) const OMISSIBLE_POINT: &str = "recovery.omissible";
+
 /// The deputy has an fd that nothing owns yet: a journal, or the channel of a new thread or child.
 pub(crate) const JOURNAL_POINT: &str = "recovery.journal";
 pub(crate) const CHANNEL_POINT: &str = "recovery.channel";
@@ -194,6 +197,7 @@ pub fn point(name: &'static str) -> io::Result<()> {
                 CHILD_POINT,
                 BATCH_POINT,
                 GAP_POINT,
+                OMISSIBLE_POINT,
                 JOURNAL_POINT,
                 CHANNEL_POINT,
                 INTERRUPT_POINT,

@@ -21,6 +21,12 @@ fn script(text: &str) {
     with_nodes(2, text);
 }
 
+/// With three nodes. Whether the budget allows other points depends on the machine's speed and load.
+fn with_only_required_points(text: &str) {
+    let script = format!("data={:?}{PRELUDE}{text}", source("recovery"));
+    faulty("recovery.omissible", &script);
+}
+
 fn with_nodes(nodes: u32, text: &str) {
     playground(
         nodes,
@@ -246,8 +252,7 @@ fn lines_that_signal_handlers_have_written_stay() {
 /// Its limit is lowered before the loss, so the lines that are missing afterwards were undone.
 #[test]
 fn a_log_is_truncated_if_its_lines_cannot_have_points() {
-    with_nodes(
-        3,
+    with_only_required_points(
         r#"
         for case in "w --survive" "reopen --workers"; do
             set -- $case; mode=$1; rm -f log stop; : >limit
@@ -264,7 +269,7 @@ fn a_log_is_truncated_if_its_lines_cannot_have_points() {
 
 #[test]
 fn a_recovery_never_truncates_the_lines_of_another_process() {
-    script(
+    with_only_required_points(
         r#"
         : >limit; mosrun --survive $python -S $data/logger.py w 32 2>errors & p=$!
         until_ok test -e log; move $p 2; run_to 8

@@ -15,7 +15,7 @@ use crate::image::format::ranges::{Range, sorted, total, union};
 use crate::image::store::journal::{Cost, Effect, Point};
 use crate::image::transfer::copier::changes::Changes;
 use crate::image::{Area, Kind, Meta, Moment, OwnFile, Program};
-use crate::migrate::tracee;
+use crate::migrate::{fault, tracee};
 use crate::sys::errno::gone;
 use crate::sys::stub::stage::journal::SIZE;
 use crate::sys::{abi, procfs, tracked};
@@ -218,6 +218,9 @@ impl Protection {
         let cost = self.account.budget.estimate(pending, true);
         if priority == Priority::Optional && !self.schedule.is_worthwhile(self.cpu, cost) {
             return Err(PointError::TooExpensive);
+        }
+        if priority != Priority::Required {
+            fault::point(fault::OMISSIBLE_POINT).map_err(|_| PointError::TooExpensive)?;
         }
         (image.journey.home_has, image.journey.home_marks) = (None, None);
         let threads = Vec::from_iter(current.threads().iter().map(|thread| {
