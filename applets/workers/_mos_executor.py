@@ -125,7 +125,8 @@ class ExecutorAdapter(Adapter):
         if allowed < supervisor.growth.allowed:
             supervisor.grow(self.fill_allowed)
             return [wakeup]
-        ready = wait(objects, supervisor.growth.timeout)
+        timeout = supervisor.finished_tasks.before_wait(supervisor.growth.timeout)
+        ready = wait(objects, timeout)
         if int in map(type, ready):
             exited = [it for it in self.workers() if it.sentinel in ready]
             verdicts = list(map(supervisor.is_replaced, exited))

@@ -99,10 +99,13 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
         self.recycles = bool(pool._maxtasksperchild)
         self.supervisor = Supervisor(self, pool._processes)
         get, finished = pool._quick_get, self.supervisor.finished_tasks
+        notifier = pool._change_notifier
+        notifier._mos_finished = finished
 
         def get_and_report() -> object:
             result = get()
-            finished.add(result is not None)
+            if finished.add(result is not None):
+                notifier.put(None)
             return result
 
         pool._quick_get = get_and_report
@@ -256,7 +259,10 @@ def install(module: ModuleType) -> None:
 
     def wait_for_growth(sentinels: Any, notifier: Any, timeout: Any = None) -> None:
         growth = vars(notifier).get("_mos_growth")
-        wait(sentinels, notifier, growth.timeout if growth else timeout)
+        timeout = growth.timeout if growth else timeout
+        if finished := vars(notifier).get("_mos_finished"):
+            timeout = finished.before_wait(timeout)
+        wait(sentinels, notifier, timeout)
 
     def handle_with_adapter(*args: Any) -> None:
         adapter = adapter_of(args[6])

@@ -16,8 +16,8 @@ HOST_FD = -0x6D6F74
 BEGIN, END, STOP, PAUSE, RESUME, BEGIN_EXEMPT, IS_WATCHED = range(7)
 # wire::tasks::Report::NEW_WORKER
 NEW_WORKER = 1 << 20
-# The share of the time that reports of finished tasks may take, and the seconds that may be saved up.
-COUNTING_SHARE, MAX_CREDIT = 0.002, 0.02
+# The least time between two reports of finished tasks.
+REPORT_SECONDS = 1
 
 
 def ask(name: str, value: int) -> int:
@@ -73,25 +73,37 @@ def tell_host(step: int, channel: int = NEW_WORKER) -> bool:
 
 
 class FinishedTasks:
-    """Counts a pool's results for mosmon. A busy pool reports them in batches."""
+    """Counts a pool's results for mosmon. One thread may add them while another reports them."""
 
     def __init__(self) -> None:
-        self.is_wanted, self.unreported = False, 0
-        self.credit, self.reported_at = MAX_CREDIT, monotonic()
+        self.is_wanted, self.is_scheduled = False, False
+        self.count, self.reported, self.due = 0, 0, monotonic()
 
-    def add(self, count: int) -> None:
-        self.unreported += count
-        if self.credit + (monotonic() - self.reported_at) * COUNTING_SHARE > 0:
+    def add(self, count: int) -> bool:
+        """Returns whether the thread that reports must be woken."""
+        self.count += count
+        if self.is_scheduled or not (count and self.is_wanted):
+            return False
+        self.is_scheduled = True
+        return True
+
+    def before_wait(self, timeout: "float | None") -> "float | None":
+        """Reports if that is due. Returns the timeout, shortened if a report is still to come."""
+        self.is_scheduled = False
+        if monotonic() >= self.due:
             self.report()
+        if self.count == self.reported or not self.is_wanted:
+            return timeout
+        self.is_scheduled, left = True, max(self.due - monotonic(), 0)
+        return left if timeout is None else min(left, timeout)
 
     def report(self) -> None:
-        count, self.unreported, began = self.unreported, 0, monotonic()
+        count = self.count - self.reported
         if not (count and self.is_wanted):
             return
+        self.reported += count
         try:
             os.open("/proc/self/mosfinished", os.O_CREAT, count)
         except OSError as error:  # It always fails.
             self.is_wanted = error.errno != ENOENT
-        earned = (began - self.reported_at) * COUNTING_SHARE
-        self.reported_at = monotonic()
-        self.credit = min(self.credit + earned, MAX_CREDIT) - (self.reported_at - began)
+        self.due = monotonic() + REPORT_SECONDS
