@@ -19,6 +19,11 @@ const LATENCY: Duration = Duration::from_secs(3);
 const MAX_HORIZON: Duration = Duration::from_secs(120);
 /// Growth is sustained if it has happened in each of three periods of this length.
 const PERIOD: Duration = Duration::from_secs(2);
+/// The same for steady growth outside the workers, which must be noticed sooner.
+const SHORT_PERIOD: Duration = Duration::from_millis(1250);
+/// What a departure can take on a busy home, which saves the copy of a protected worker to its
+/// journal before discarding it.
+const SLOW_DEPARTURE: Duration = Duration::from_secs(14);
 /// Growth is expected to continue for at most this multiple of what it has been.
 const CONTINUATION: u64 = 2;
 /// A single allocation is no reason for a longer transfer, which would end too late.
@@ -65,11 +70,16 @@ impl Trend {
         CONTINUATION * self.growth(LATENCY, Duration::ZERO)
     }
 
+    /// The growth within `horizon`, at the lowest rate of the last three periods.
+    fn project(&self, period: Duration, horizon: Duration) -> u64 {
+        let [a, b, c] = [0, 1, 2].map(|it| self.growth(period, it * period));
+        (a.min(b).min(c) as f64 * horizon.div_duration_f64(period)) as u64
+    }
+
     /// What sustained growth will add within `horizon`.
     fn sustained_growth(&self, horizon: Duration) -> u64 {
-        let [a, b, c] = [0, 1, 2].map(|it| self.growth(PERIOD, it * PERIOD));
-        let projected = a.min(b).min(c) as f64 * horizon.div_duration_f64(PERIOD);
-        (projected as u64).min(CONTINUATION * self.growth(horizon, Duration::ZERO))
+        let projected = self.project(PERIOD, horizon);
+        projected.min(CONTINUATION * self.growth(horizon, Duration::ZERO))
     }
 }
 
@@ -197,6 +207,8 @@ impl Pressure {
         let base = of_workers.sum::<u64>() + self.reserve(room);
         let sustained = base + self.others.sustained_growth(horizon);
         let sudden = sustained.max(base + self.others.sudden_growth());
+        // A slow departure may use up the reserve.
+        let sudden = sudden.max(self.others.project(SHORT_PERIOD, SLOW_DEPARTURE));
         let spare_s = room.free.saturating_sub(sudden) as f64 / ALLOCATION_RATE;
         self.check_at =
             Some(now + Duration::from_secs_f64(spare_s).clamp(MIN_INTERVAL, MAX_INTERVAL));

@@ -19,6 +19,16 @@ fn room(used_mb: f64) -> Room {
 /// Departures share the link, and free their memory half a second after the transfer. Returns how
 /// many workers have left, or `None` if home has run out of memory.
 fn run(mb_per_s: u16, worker: fn(f64) -> f64, parent: fn(f64) -> f64) -> Option<usize> {
+    run_with_delay(0.5, mb_per_s, worker, parent)
+}
+
+/// The same, if the memory is free only `delay_s` after the transfer.
+fn run_with_delay(
+    delay_s: f64,
+    mb_per_s: u16,
+    worker: fn(f64) -> f64,
+    parent: fn(f64) -> f64,
+) -> Option<usize> {
     let (mut pressure, start) = (Pressure::default(), Instant::now());
     pressure.on_round(Some(mb_per_s), start);
     let (mut at_home, mut link_idle_s) = (vec![Pid(1), Pid(2)], 0.0_f64);
@@ -45,7 +55,7 @@ fn run(mb_per_s: u16, worker: fn(f64) -> f64, parent: fn(f64) -> f64) -> Option<
         {
             at_home.remove(at);
             link_idle_s = link_idle_s.max(second) + size / f64::from(mb_per_s);
-            departure_ends.push(link_idle_s + 0.5);
+            departure_ends.push(link_idle_s + delay_s);
         }
     }
     Some(2 - at_home.len())
@@ -69,6 +79,12 @@ fn workers_leave_before_their_parent_fills_home() {
         ),
         Some(2)
     );
+}
+
+#[test]
+fn workers_leave_in_time_for_a_busy_home_to_save_their_copies() {
+    let parent = |at| ramp(at, 20.0, 550.0);
+    assert_eq!(run_with_delay(9.0, 100, |_| 130.0, parent), Some(2));
 }
 
 #[test]
