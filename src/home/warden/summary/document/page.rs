@@ -225,6 +225,12 @@ fn cells(values: &[String]) -> String {
 
 fn events(document: &Document) -> String {
     let mut lines = document.summary.remarks();
+    if document.link_test_bytes > 0 {
+        let size = bytes(document.link_test_bytes as f64);
+        lines.push(format!(
+            "{size} of home's traffic measured the links, and is not in the charts"
+        ));
+    }
     lines.extend(document.losses.iter().map(|it| {
         let outcome = if it.recovered {
             ", and was recovered"

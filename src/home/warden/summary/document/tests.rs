@@ -44,6 +44,7 @@ fn large(servers: u32) -> Document {
     let summary = Report {
         elapsed_seconds: DAY,
         available_cpus: 1000,
+        link_test_bytes: 66_800_000,
         obstacle: Some(Obstacle {
             kind: Kind::KeptHome,
             cause: HOSTILE.into(),
@@ -75,6 +76,7 @@ fn a_day_of_a_thousand_workers_stays_small_and_its_strings_stay_text() {
         );
         assert!(!page.contains("<script") && page.contains("&quot;&gt;&lt;script&gt;alert(1)"));
         assert!(page.contains("killed by signal 9") && page.contains("44 later losses"));
+        assert!(page.contains("<li>66.8 MB of home") && page.contains("measured the links"));
         if let Some(directory) = std::env::var_os("MOS_SCREENSHOTS") {
             let file = std::path::Path::new(&directory).join(format!("report-{servers}.html"));
             std::fs::write(file, page).unwrap();
