@@ -98,7 +98,7 @@ pub(crate) const CHILD_POINT: &str = "recovery.child";
 pub(crate) const BATCH_POINT: &str = "recovery.batch";
 pub(crate) const GAP_POINT: &str = "recovery.gap";
 
-/// A recovery point that could be omitted is about to be stored. A failure makes it too expensive.
+/// A later recovery point that could be omitted is about to be stored. A failure makes it too expensive.
 pub(crate) const OMISSIBLE_POINT: &str = "recovery.omissible";
 
 /// The deputy has an fd that nothing owns yet: a journal, or the channel of a new thread or child.

@@ -219,7 +219,7 @@ impl Protection {
         if priority == Priority::Optional && !self.schedule.is_worthwhile(self.cpu, cost) {
             return Err(PointError::TooExpensive);
         }
-        if priority != Priority::Required {
+        if priority != Priority::Required && current.has_point() {
             fault::point(fault::OMISSIBLE_POINT).map_err(|_| PointError::TooExpensive)?;
         }
         (image.journey.home_has, image.journey.home_marks) = (None, None);
