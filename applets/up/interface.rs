@@ -3,6 +3,8 @@
 use std::fmt;
 use std::io;
 
+use serde::{Deserialize, Serialize};
+
 use super::protocol::Facts;
 use crate::config::{Paths, read_text};
 
@@ -10,7 +12,7 @@ use crate::config::{Paths, read_text};
 pub const FILE: &str = "up.interface";
 
 /// Names separated by commas. A machine uses the first of them that has an IPv4 address.
-#[derive(Clone, PartialEq)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct Interfaces(String);
 
 impl Interfaces {

@@ -231,12 +231,12 @@ fn arguments(scope: Scope) -> [&'static OsStr; 3] {
     ["up", AGENT, scope.name()].map(OsStr::new)
 }
 
-fn progress(host: &str) -> impl FnMut(u64, u64) {
+pub fn progress(host: &str) -> impl FnMut(u64, u64) {
     move |sent, total| announce(&format!("copying mos to {host}: {}%", sent * 100 / total))
 }
 
 /// Adds the last line of `stderr`, where ssh gives its reason after any banner.
-fn explain(what: &str, stderr: &File) -> io::Error {
+pub fn explain(what: &str, stderr: &File) -> io::Error {
     let size = stderr.metadata().map_or(0, |meta| meta.len());
     let mut tail = [0; STDERR_TAIL as usize];
     let count = stderr.read_at(&mut tail, size.saturating_sub(STDERR_TAIL));

@@ -124,17 +124,18 @@ fn switch(name: &'static str, help: &'static str) -> Arg {
         .help(help)
 }
 
+fn parse_host(host: &str) -> Result<String, &'static str> {
+    let invalid = |c: char| c.is_whitespace() || c.is_control() || c == '#';
+    match host.is_empty() || host.starts_with('-') || host.contains(invalid) {
+        true => Err("expected [USER@]HOST, as for ssh"),
+        false => Ok(host.to_owned()),
+    }
+}
+
 fn hosts(help: &'static str) -> Arg {
-    let check = |host: &str| {
-        let invalid = |c: char| c.is_whitespace() || c.is_control() || c == '#';
-        match host.is_empty() || host.starts_with('-') || host.contains(invalid) {
-            true => Err("expected [USER@]HOST, as for ssh"),
-            false => Ok(host.to_owned()),
-        }
-    };
     Arg::new("HOST")
         .action(ArgAction::Append)
-        .value_parser(check)
+        .value_parser(parse_host)
         .help(help)
 }
 
@@ -158,7 +159,9 @@ pub fn command_up() -> Command {
   mos up beta gamma                    Keep a cluster until mos down
   mos up -- python3 job.py             Outside Slurm: use that cluster
   mos up --sbatch '-t 60 -c 32' --jobs 4 -- python3 job.py
-                                       From a login node: submit jobs as needed",
+                                       From a login node: submit jobs as needed
+  mos up --via login --sbatch '-t 60 -c 32' -- python3 job.py
+                                       The same from a laptop, through ssh",
         )
 }
 
@@ -264,6 +267,9 @@ pub fn run_up(args: &[OsString]) -> i32 {
         && let Ok(address) = address.to_string_lossy().parse()
     {
         return rejoin::run(address).unwrap_or_else(|error| fail("mos up", error));
+    }
+    if matches!(args, [_, only] if only == join::relay::ARGUMENT) {
+        return join::relay::daemon::run().map_or_else(|error| fail("mos up", error), |()| 0);
     }
     let ambiguous = host_after_options(args);
     let command = match ambiguous {

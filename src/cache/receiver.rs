@@ -16,6 +16,7 @@ use crate::cache::protocol::{MAX_FILES, Offered, PeerRequest, ToPeer, ToProvider
 use crate::cache::service::{Reply, Request, Service};
 use crate::cache::{Error, KEEPALIVE, STALL_TIMEOUT, stream, tally};
 use crate::config::Paths;
+use crate::config::joining::RELAY;
 use crate::config::links::{LinksConf, Route};
 use crate::sys::backing::Backing;
 use crate::sys::openers::own_path;
@@ -219,7 +220,7 @@ impl Receiver<'_> {
     fn fetch_from_peer(&mut self, peer: Ipv4Addr, claims: &[Claim]) -> Result<(), Error> {
         let paths = Paths::from_env();
         let links = LinksConf::read(&paths).unwrap_or_default();
-        if let Some(Route::Via(_)) = links.routes.get(&peer) {
+        if matches!(links.routes.get(&peer), Some(Route::Via(hub)) if *hub != RELAY) {
             return Err(Error::IndirectRoute);
         }
         let mut connecting = Client::connect(&paths)?.begin_to_connect(peer)?;

@@ -14,6 +14,8 @@ use super::{Paths, read_table};
 pub(crate) const FILE: &str = "up.joins";
 /// The address of node 1.
 pub(crate) const HOME: Ipv4Addr = Ipv4Addr::new(127, 0, 64, 1);
+/// The link process on the login node of `mos up --via`. It forwards between all nodes, but is none.
+pub(crate) const RELAY: Ipv4Addr = Ipv4Addr::new(127, 0, 64, 0);
 
 pub(crate) fn file(paths: &Paths) -> PathBuf {
     paths.etc().join(FILE)

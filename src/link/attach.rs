@@ -11,7 +11,7 @@ use super::carrier;
 use super::control::{Control, Failure, Request};
 use crate::config::Paths;
 use crate::ssh::sharing::{self, Master};
-use crate::ssh::{self, timed};
+use crate::ssh::{self, Session, timed};
 use crate::sys::terminal::printable;
 use crate::sys::{process, spawn, unix};
 
@@ -73,7 +73,7 @@ pub(crate) fn over_ssh(
         true => ssh::PROMPT_TIMEOUT,
         false => LOGIN_TIMEOUT,
     });
-    let mut session = ssh::start_command(ssh, host, command, timeout).map_err(|error| {
+    let started = ssh::start_command(ssh, host, command, timeout).map_err(|error| {
         let mut text = Vec::new();
         let _ = stderr.rewind().and_then(|()| stderr.read_to_end(&mut text));
         let text = String::from_utf8_lossy(&text);
@@ -88,13 +88,18 @@ pub(crate) fn over_ssh(
             false => Failure::Other(what),
         }
     })?;
+    Ok(session(paths, node, started)?)
+}
+
+/// Makes a carrier of a session whose other end runs [`over_stdio`].
+pub(crate) fn session(paths: &Paths, node: Ipv4Addr, mut session: Session) -> io::Result<Child> {
     let passed = process::pidfd_open(session.child.id() as i32).and_then(|pidfd| {
         let fds = [session.stdout.as_fd(), session.stdin.as_fd(), pidfd.as_fd()];
         pass(paths, &fds, Some(node))
     });
     if let Err(error) = passed {
         let _ = timed::wait(&mut session.child, Duration::ZERO);
-        return Err(error.into());
+        return Err(error);
     }
     Ok(session.child)
 }

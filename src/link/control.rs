@@ -231,9 +231,14 @@ pub(crate) fn report_lost(paths: &Paths, node: Ipv4Addr) -> io::Result<()> {
 
 /// Empty for a direct connection, or if the link process does not respond.
 pub(crate) fn backlog(stream: &TcpStream) -> Backlog {
+    backlog_at(Paths::from_env, stream)
+}
+
+/// The same for another node than that of the environment.
+pub(crate) fn backlog_at(paths: impl FnOnce() -> Paths, stream: &TcpStream) -> Backlog {
     match (stream.local_addr(), stream.peer_addr()) {
         (Ok(local), Ok(SocketAddr::V4(peer))) if is_proxy(*peer.ip()) => {
-            query(&Paths::from_env(), &Request::Backlog(local, peer.into())).unwrap_or_default()
+            query(&paths(), &Request::Backlog(local, peer.into())).unwrap_or_default()
         }
         _ => Backlog::default(),
     }

@@ -208,6 +208,20 @@ fn the_nodes_use_the_chosen_interface() {
 }
 
 #[test]
+fn nodes_join_a_laptop_through_a_login_node() {
+    let lines = [
+        "failures are reported",
+        "one login, and no open port",
+        "a handover does not cross the laptop's link",
+        "a stalled node blocks no other",
+        "a broken connection is replaced",
+        "the end of the relay is reported",
+        "mos down brings processes home",
+    ];
+    expect_long("via", &[], &lines);
+}
+
+#[test]
 fn a_job_outlives_the_nodes_that_join() {
     let lines = [
         "guests move to other nodes",

@@ -58,6 +58,18 @@ fn processes_outlive_the_time_limits_of_jobs() {
     expect_with_sbatch("limits", &lines);
 }
 
+#[test]
+fn jobs_are_submitted_from_a_laptop() {
+    let lines = [
+        "a rejection is reported",
+        "Ctrl-C cancels the jobs",
+        "workers outlive a job and a connection",
+        "without a login, nothing is left",
+        "a cluster is kept with a password",
+    ];
+    expect_with_sbatch("via", &lines);
+}
+
 /// With SLURM itself, where root has it (`slurm-wlm`).
 #[test]
 fn jobs_of_slurm_leave_nothing() {

@@ -9,7 +9,7 @@ mod manifest;
 mod memory;
 mod network;
 mod settings;
-mod temporary;
+pub(super) mod temporary;
 mod unencrypted;
 
 use std::fs::{self, File, Permissions};
@@ -277,7 +277,7 @@ impl Agent {
     }
 }
 
-fn addresses() -> io::Result<Vec<Ipv4Addr>> {
+pub fn addresses() -> io::Result<Vec<Ipv4Addr>> {
     let mut addresses = unix::local_addresses()?;
     addresses.retain(|address| !address.is_loopback());
     let server = network::server_address();

@@ -36,6 +36,8 @@ pub struct JoinFile {
     pub addresses: Vec<IpAddr>,
     pub port: u16,
     pub home_timeout: Duration,
+    /// The addresses are those of a relay.
+    pub is_relayed: bool,
     pub secret: Secret,
 }
 
@@ -80,6 +82,7 @@ impl JoinFile {
             addresses: addresses.filter(|it| !it.is_empty())?,
             port: values("port").next()?.parse().ok()?,
             home_timeout: Duration::from_secs(seconds.into()),
+            is_relayed: values("relayed").next()?.parse().ok()?,
             secret: Secret(values("secret").next()?.into()),
         };
         Some((values("build").next()?, parsed))
@@ -95,10 +98,11 @@ impl JoinFile {
             String::from_iter(self.addresses.iter().map(|it| format!("address {it}\n")));
         let text = format!(
             "# For mos up --join. Whoever can read this file can run programs in your account.\n\
-             build {}\n{addresses}port {}\nhome-timeout {}\nsecret {}",
+             build {}\n{addresses}port {}\nhome-timeout {}\nrelayed {}\nsecret {}",
             build_id()?,
             self.port,
             self.home_timeout.as_secs(),
+            self.is_relayed,
             self.secret_line()
         );
         let write = || {

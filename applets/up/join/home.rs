@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::ExitStatus;
@@ -12,15 +12,18 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use super::file::{JoinFile, Written};
+use super::jobs::Runner;
 use super::listener::Listener;
 use super::manager::{Event, Manager};
 use super::members::Members;
 use super::messages;
+use super::relay::client::{Login, Relay};
+use super::sbatch::{self, Slurm};
 use crate::applets::common::named;
 use crate::applets::up::interface::Interfaces;
 use crate::applets::up::link::Link;
 use crate::applets::up::ports::{self, Port};
-use crate::applets::up::protocol::{Files, Request};
+use crate::applets::up::protocol::{Facts, Files, Request};
 use crate::applets::up::roster::{FIRST, Roster};
 use crate::applets::up::{Scope, is_program, job};
 use crate::config::{Paths, Ports, Secret, joining, rejoin};
@@ -31,6 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub struct Options {
     pub sbatch: Option<Vec<String>>,
+    pub via: Option<String>,
     pub jobs: Option<u16>,
     pub cpu_hours: Option<f64>,
     pub idle_timeout: Duration,
@@ -41,6 +45,14 @@ pub struct Options {
     pub has_command: bool,
     pub is_portable: bool,
     pub is_quiet: bool,
+}
+
+/// Where nodes connect and jobs are submitted: on this machine, or through a relay.
+pub struct Access {
+    pub join_command: String,
+    pub runner: Option<Runner>,
+    pub file: Option<Written>,
+    pub relay: Option<Relay>,
 }
 
 /// The running manager. Dropping this ends all jobs.
@@ -75,36 +87,56 @@ pub fn run_command(
     if !program.starts_with('-') && !is_program(&program) {
         return Err(io::Error::other(format!("{program}: command not found")));
     }
+    let login = options.via.as_deref().map(Login::open).transpose()?;
     // Threads and Slurm's commands inherit the mask, so Ctrl-C cannot lose the ID of a new job.
     let mut signals = job::block_signals()?;
-    let home = Home::start(Link::local(Scope::Temporary)?, options)?;
+    let home = Home::start(Link::local(Scope::Temporary)?, login, options)?;
     match home.await_start(&mut signals)? {
         Some(signal) => Ok(ExitStatus::from_raw(signal)),
         None => job::execute(&home.paths, words, signals, || {}),
     }
 }
 
-/// Binds one port on all `addresses`. A wildcard would conflict with mosd's loopback addresses.
-fn listen(
-    agent: &Link,
-    addresses: &[Ipv4Addr],
-    wanted: Option<u16>,
-) -> io::Result<(u16, Vec<TcpListener>)> {
-    let bind = || {
+/// Ports that node 1's mosd can use, at least one.
+pub fn free_ports(agent: &Link, wanted: Option<u16>) -> io::Result<Vec<u16>> {
+    let check = |_| {
         let port = wanted.unwrap_or_else(ports::random);
-        agent.ask(&Request::CheckPort(joining::HOME, port))?;
-        let bind = |address: &Ipv4Addr| {
+        (agent.ask(&Request::CheckPort(joining::HOME, port))).map(|_| port)
+    };
+    let (free, used): (Vec<_>, _) = (0..ports::ATTEMPTS).map(check).partition(Result::is_ok);
+    Result::from_iter(if free.is_empty() { used } else { free })
+}
+
+/// Where a machine listens. A wildcard would conflict with the cluster's loopback addresses.
+pub fn addresses(facts: &mut Facts, interfaces: Option<&Interfaces>) -> io::Result<Vec<IpAddr>> {
+    interfaces.map_or(Ok(()), |it| it.restrict(facts))?;
+    let mut addresses = facts.addresses.clone();
+    addresses.extend(addresses.is_empty().then_some(Ipv4Addr::LOCALHOST));
+    Ok(addresses.into_iter().map(Into::into).collect())
+}
+
+/// Binds one of the `ports` on all `addresses`.
+pub fn listen(addresses: &[IpAddr], ports: &[u16]) -> io::Result<(u16, Vec<TcpListener>)> {
+    let bind = |port: u16| {
+        let bind = |address: &IpAddr| {
             TcpListener::bind((*address, port)).map_err(|why| {
                 io::Error::other(format!("cannot listen on {address}:{port}: {why}"))
             })
         };
         Ok((port, addresses.iter().map(bind).collect::<io::Result<_>>()?))
     };
-    (1..ports::ATTEMPTS).fold(bind(), |result, _| result.or_else(|_| bind()))
+    let mut result = Err(io::ErrorKind::AddrInUse.into());
+    for port in ports {
+        result = result.or_else(|_| bind(*port));
+    }
+    result
 }
 
-/// In the home directory, which compute nodes usually share.
-fn default_file() -> io::Result<PathBuf> {
+/// The default is in the home directory, which compute nodes usually share.
+pub fn file_path(chosen: Option<PathBuf>) -> io::Result<PathBuf> {
+    if let Some(path) = chosen {
+        return std::path::absolute(path);
+    }
     let home = std::env::var_os("HOME").map(PathBuf::from);
     let home =
         home.ok_or_else(|| io::Error::other("HOME is not set; name a file with --listen"))?;
@@ -113,7 +145,7 @@ fn default_file() -> io::Result<PathBuf> {
     Ok(directory.join(format!("join-{:012x}", unix::random_u64() >> 16)))
 }
 
-fn install(agent: &Link, file: &JoinFile) -> io::Result<Roster> {
+pub fn install(agent: &Link, file: &JoinFile) -> io::Result<()> {
     let mut roster = Roster::load(&agent.facts.paths(), false)?;
     let members = Members::new(agent.facts.hostname.clone());
     let maps = messages::files(&mut roster, members.slots(), FIRST, None);
@@ -122,40 +154,50 @@ fn install(agent: &Link, file: &JoinFile) -> io::Result<Roster> {
     roster.save()?;
     agent.ask(&Request::Create(settings(file)))?;
     agent.ask(&Request::Update(maps))?;
-    agent.ask(&Request::Start)?;
-    Ok(roster)
+    agent.ask(&Request::Start).map(drop)
+}
+
+impl Access {
+    fn local(agent: &mut Link, options: &Options, events: Sender<Event>) -> io::Result<Access> {
+        let addresses = addresses(&mut agent.facts, options.interfaces.as_ref())?;
+        let (port, sockets) = listen(&addresses, &free_ports(agent, options.port)?)?;
+        let file = JoinFile {
+            addresses,
+            port,
+            home_timeout: options.home_timeout,
+            is_relayed: false,
+            secret: Secret::generate(),
+        };
+        let written = file.write(&file_path(options.file.clone())?)?;
+        install(agent, &file)?;
+        let listener = Listener {
+            paths: agent.facts.paths(),
+            secret: file.secret,
+            events,
+        };
+        listener.start(sockets)?;
+        let join_command = sbatch::join_command(&std::env::current_exe()?, &written.0);
+        let slurm = (options.sbatch.clone()).map(|it| Slurm::new(it, &written.0, &join_command));
+        Ok(Access {
+            join_command,
+            runner: slurm.map(Runner::Local),
+            file: Some(written),
+            relay: None,
+        })
+    }
 }
 
 impl Home {
     /// Installs node 1 through its agent, and starts the threads.
-    pub fn start(mut agent: Link, options: Options) -> io::Result<Home> {
+    pub fn start(mut agent: Link, login: Option<Login>, options: Options) -> io::Result<Home> {
         agent.ask(&Request::Check)?;
-        if let Some(interfaces) = &options.interfaces {
-            interfaces.restrict(&mut agent.facts)?;
-        }
-        let mut addresses = agent.facts.addresses.clone();
-        addresses.extend(addresses.is_empty().then_some(Ipv4Addr::LOCALHOST));
-        let (port, sockets) = listen(&agent, &addresses, options.port)?;
-        let file = JoinFile {
-            addresses: addresses.into_iter().map(Into::into).collect(),
-            port,
-            home_timeout: options.home_timeout,
-            secret: Secret::generate(),
-        };
-        let path = options
-            .file
-            .clone()
-            .map_or_else(default_file, std::path::absolute)?;
-        let written: Written = file.write(&path)?;
-        let (paths, roster) = (agent.facts.paths(), install(&agent, &file)?);
         let ((events, received), (notify, started)) = (mpsc::channel(), mpsc::channel());
-        let listener = Listener {
-            paths: paths.clone(),
-            secret: file.secret,
-            events: events.clone(),
+        let access = match login {
+            Some(login) => login.start(&agent, &options, events.clone())?,
+            None => Access::local(&mut agent, &options, events.clone())?,
         };
-        listener.start(sockets)?;
-        let manager = Manager::new(options, (agent, roster, written), events.clone(), notify)?;
+        let paths = agent.facts.paths();
+        let manager = Manager::new(options, (agent, access), events.clone(), notify)?;
         let manager = std::thread::Builder::new().spawn(move || manager.run(&received))?;
         Ok(Home {
             paths,

@@ -3,22 +3,24 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
 use super::manager::Event;
 use super::policy::Failure;
-use super::sbatch::{Listed, Slurm};
+use super::relay::{Stream, ToRelay};
+use super::sbatch::{Call, Listed, Listing, Reply, Slurm};
 
 /// The interval between calls of squeue doubles within this range. There are none while all jobs
 /// have joined.
 const FIRST_POLL: Duration = Duration::from_secs(4);
 const MAX_POLL: Duration = Duration::from_secs(60);
 
-pub enum Reply {
-    Submitted(io::Result<(String, Option<String>)>),
-    Listed(io::Result<Vec<Listed>>),
-    Cancelled(io::Result<()>),
+/// Where Slurm's commands run.
+pub enum Runner {
+    Local(Slurm),
+    Relay(Arc<Stream>),
 }
 
 /// What the manager must know of a [`Reply`].
@@ -44,7 +46,7 @@ enum Stage {
 }
 
 pub struct Jobs {
-    slurm: Slurm,
+    runner: Runner,
     events: Sender<Event>,
     all: BTreeMap<String, Job>,
     to_cancel: Vec<String>,
@@ -57,9 +59,9 @@ pub struct Jobs {
 }
 
 impl Jobs {
-    pub fn new(slurm: Slurm, events: Sender<Event>) -> Jobs {
+    pub fn new(runner: Runner, events: Sender<Event>) -> Jobs {
         Jobs {
-            slurm,
+            runner,
             events,
             all: BTreeMap::new(),
             to_cancel: Vec::new(),
@@ -71,8 +73,9 @@ impl Jobs {
         }
     }
 
+    /// Whether a command is running on this machine.
     pub fn is_busy(&self) -> bool {
-        self.is_busy
+        self.is_busy && matches!(self.runner, Runner::Local(_))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -123,9 +126,10 @@ impl Jobs {
     /// `may_remain`: the node has not reported its end.
     pub fn on_left(&mut self, id: &str, may_remain: bool) {
         self.all.remove(id);
-        match may_remain {
-            true => self.to_cancel.push(id.into()),
-            false => drop(self.slurm.take_output(id)),
+        match &self.runner {
+            _ if may_remain => self.to_cancel.push(id.into()),
+            Runner::Local(slurm) => drop(slurm.take_output(id)),
+            Runner::Relay(relay) => relay.send(&ToRelay::Forget(id.into())),
         }
     }
 
@@ -140,27 +144,32 @@ impl Jobs {
 
     /// Starts the most urgent command, unless one is running.
     pub fn advance(&mut self, submits: bool) {
-        let has_queued = self
-            .all
-            .values()
-            .any(|it| matches!(it.stage, Stage::Queued(_)));
+        let queued = (self.all.iter()).filter(|it| matches!(it.1.stage, Stage::Queued(_)));
+        let queued = Vec::from_iter(queued.map(|it| it.0.clone()));
         if self.is_busy {
         } else if !self.to_cancel.is_empty() {
-            let ids = self.to_cancel.clone();
-            if self.spawn(move |slurm| Reply::Cancelled(slurm.cancel(&ids))) {
+            if self.spawn(Call::Cancel(self.to_cancel.clone())) {
                 self.cancelled.append(&mut self.to_cancel);
             }
         } else if submits {
-            self.is_submitting = self.spawn(|slurm| Reply::Submitted(slurm.submit()));
-        } else if has_queued && Instant::now() >= self.next_poll {
-            self.spawn(|slurm| Reply::Listed(slurm.list()));
+            self.is_submitting = self.spawn(Call::Submit);
+        } else if !queued.is_empty() && Instant::now() >= self.next_poll {
+            self.spawn(Call::List(queued));
         }
     }
 
-    fn spawn(&mut self, call: impl FnOnce(&Slurm) -> Reply + Send + 'static) -> bool {
-        let (slurm, events) = (self.slurm.clone(), self.events.clone());
-        let run = move || drop(events.send(Event::Slurm(call(&slurm))));
-        self.is_busy = std::thread::Builder::new().spawn(run).is_ok();
+    fn spawn(&mut self, call: Call) -> bool {
+        self.is_busy = match &self.runner {
+            Runner::Local(slurm) => {
+                let (slurm, events) = (slurm.clone(), self.events.clone());
+                let run = move || drop(events.send(Event::Slurm(slurm.execute(call))));
+                std::thread::Builder::new().spawn(run).is_ok()
+            }
+            Runner::Relay(relay) => {
+                relay.send(&ToRelay::Slurm(call));
+                true
+            }
+        };
         self.is_busy
     }
 
@@ -172,7 +181,9 @@ impl Jobs {
         }
         match reply {
             Reply::Submitted(Ok((id, cluster))) => {
-                self.slurm.cluster = cluster;
+                if let Runner::Local(slurm) = &mut self.runner {
+                    slurm.cluster = cluster;
+                }
                 // The user wants to know soon why a new job waits.
                 self.next_poll = self.next_poll.min(Instant::now() + MAX_POLL / 4);
                 if self.all.is_empty() {
@@ -181,31 +192,29 @@ impl Jobs {
                 self.job(&id);
                 Vec::new()
             }
-            Reply::Submitted(Err(why)) => vec![News::Failure(Failure::Rejected, why.to_string())],
+            Reply::Submitted(Err(why)) => vec![News::Failure(Failure::Rejected, why)],
             Reply::Listed(Ok(listed)) => self.on_listed(listed),
             Reply::Listed(Err(why)) | Reply::Cancelled(Err(why)) => {
-                vec![News::Warning(why.to_string())]
+                vec![News::Warning(why)]
             }
             Reply::Cancelled(Ok(())) => Vec::new(),
         }
     }
 
-    fn on_listed(&mut self, listed: Vec<Listed>) -> Vec<News> {
-        let mut listed = BTreeMap::from_iter(listed.into_iter().map(|it| (it.id.clone(), it)));
+    fn on_listed(&mut self, mut listed: Listing) -> Vec<News> {
         let mut news = Vec::new();
         self.all.retain(|id, job| {
-            let Stage::Queued(known) = &mut job.stage else {
+            let (Stage::Queued(known), Some(listed)) = (&mut job.stage, listed.remove(id)) else {
                 return true;
             };
-            *known = listed.remove(id);
-            news.push(match known {
-                Some(it) if it.is_multiple => News::Unusable(format!(
+            news.push(match &listed {
+                Ok(it) if it.is_multiple => News::Unusable(format!(
                     "job {id} has several nodes or parts, but mos would use only one; \
                      request one node, and set their number with --jobs"
                 )),
-                Some(it) => News::Queued(it.cpus),
-                None => {
-                    let why = match self.slurm.take_output(id).as_str() {
+                Ok(it) => News::Queued(it.cpus),
+                Err(output) => {
+                    let why = match output.as_str() {
                         "" => format!("; see \"sacct -j {id}\""),
                         output => format!(": {output}"),
                     };
@@ -213,21 +222,22 @@ impl Jobs {
                     News::Failure(Failure::NoNode, what)
                 }
             });
+            *known = listed.ok();
             known.is_some()
         });
         news
     }
 
-    /// Cancels all jobs but the `spared` ones. No command may be running.
+    /// Cancels all jobs but the `spared` ones. No command may be running. A relay does this itself.
     pub fn finish(&mut self, spared: &[String]) -> io::Result<()> {
+        let Runner::Local(slurm) = &self.runner else {
+            return Ok(());
+        };
         let ids = self.all.keys().filter(|it| !spared.contains(it));
         self.to_cancel.extend(ids.cloned());
-        let result = match self.to_cancel.is_empty() {
-            true => Ok(()),
-            false => self.slurm.cancel(&self.to_cancel),
-        };
+        let result = slurm.cancel(&self.to_cancel);
         for id in self.to_cancel.iter().chain(&self.cancelled).chain(spared) {
-            self.slurm.take_output(id);
+            slurm.take_output(id);
         }
         result
     }

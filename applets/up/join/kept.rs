@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::home::{Home, Options};
+use super::manager::INTERRUPTED;
+use super::relay::client::{self, Login};
 use crate::applets::common::fail;
 use crate::applets::up::link::Link;
 use crate::applets::up::protocol::Request;
@@ -62,7 +64,6 @@ pub fn start(options: Options) -> io::Result<()> {
 
 /// Stays in the caller's process group until the cluster has started, so that Ctrl-C undoes it.
 fn serve(options: Options, mut parent: io::PipeWriter) -> io::Result<()> {
-    let mut signals = job::block_signals()?;
     let scope_lock = Scope::Personal.lock()?;
     let agent = Link::detached(Scope::Personal)?;
     if agent.facts.identity.is_some() {
@@ -70,11 +71,14 @@ fn serve(options: Options, mut parent: io::PipeWriter) -> io::Result<()> {
             "you already keep a cluster on this machine; remove it first with \"mos down\"",
         ));
     }
-    let started =
-        Home::start(agent, options).and_then(|home| match home.await_start(&mut signals)? {
+    let login = options.via.as_deref().map(Login::open).transpose()?;
+    let mut signals = job::block_signals()?;
+    let started = Home::start(agent, login, options).and_then(|home| {
+        match home.await_start(&mut signals)? {
             Some(_) => Err(io::ErrorKind::Interrupted.into()),
             None => Ok((detach(&home.paths)?, home)),
-        });
+        }
+    });
     // The lock is released last.
     let (_lock, _home) = started.inspect_err(|_| {
         let _ = Link::local(Scope::Personal).and_then(|it| it.ask(&Request::Remove));
@@ -113,6 +117,20 @@ fn detach(paths: &Paths) -> io::Result<File> {
     Ok(lock)
 }
 
+fn status(paths: &Paths) -> String {
+    fs::read_to_string(status_file(paths)).unwrap_or_default()
+}
+
+/// Logs in to the host of `--via` if the connection is interrupted.
+fn reconnect(paths: &Paths) -> io::Result<()> {
+    let is_interrupted = || status(paths).contains(INTERRUPTED) && manager(paths).is_some();
+    if is_interrupted() {
+        client::log_in_again(paths)?;
+        verify::wait_until(&mut || Ok(!is_interrupted()))?;
+    }
+    Ok(())
+}
+
 /// What a later `mos up` does. `None` if the node of `paths` belongs to another kind of cluster.
 pub fn describe(paths: &Paths, hosts: &[String]) -> Option<io::Result<()>> {
     joining::planned_cpus(paths)?;
@@ -121,8 +139,10 @@ pub fn describe(paths: &Paths, hosts: &[String]) -> Option<io::Result<()>> {
     } else if manager(paths).is_none() {
         "the process that managed this cluster has ended"
     } else {
-        let status = fs::read_to_string(status_file(paths)).unwrap_or_default();
-        status.lines().for_each(|line| println!("{line}"));
+        if let Err(error) = reconnect(paths) {
+            eprintln!("mos up: {error}");
+        }
+        status(paths).lines().for_each(|line| println!("{line}"));
         println!("The log is {}", log_file(paths).display());
         return Some(Ok(()));
     };

@@ -2,7 +2,7 @@
 //! whole state, so a new connection continues where a broken one has ended.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use crate::applets::up::protocol::Files;
 use crate::applets::up::roster::{FIRST, Member, Roster};
 use crate::applets::up::routes::loopback_address;
-use crate::config::joining::HOME;
 use crate::config::links::{self, LinksConf, Route};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -85,9 +84,20 @@ pub struct Orders {
     pub has_others: bool,
 }
 
+impl Orders {
+    pub fn exit(error: Option<String>) -> Orders {
+        Orders {
+            number: 0,
+            slots: Vec::new(),
+            action: Action::Exit(error),
+            has_others: false,
+        }
+    }
+}
+
 /// A node number. It stays in the maps when its node has left, because gossip restarts whenever
 /// they change.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Slot {
     pub name: String,
     pub is_free: bool,
@@ -111,18 +121,20 @@ pub fn member(number: u32, name: &str) -> Member {
     }
 }
 
-/// The maps and links of node `own`. `home` is where it reaches node 1, unless it is that.
-pub fn files(roster: &mut Roster, slots: &[Slot], own: u32, home: Option<IpAddr>) -> Files {
+/// The maps and links of node `own`. It reaches the others through `hub`, unless they connect to it.
+pub fn files(
+    roster: &mut Roster,
+    slots: &[Slot],
+    own: u32,
+    hub: Option<(Ipv4Addr, Route)>,
+) -> Files {
     let mut conf = LinksConf::default();
     for (number, slot) in (FIRST..).zip(slots) {
-        let route = match home {
-            None => Route::Accept,
-            Some(address) if number == FIRST => Route::Tcp(address),
-            Some(_) => Route::Via(HOME),
-        };
+        let route = hub.as_ref().map_or(Route::Accept, |it| Route::Via(it.0));
         (conf.routes).extend((number != own).then(|| (loopback_address(number), route)));
         roster.insert(member(number, &slot.name));
     }
+    conf.routes.extend(hub);
     // First, so that mosd never knows a node without its route.
     let mut files = vec![(links::FILE.into(), conf.to_string())];
     files.extend(roster.files(&member(own, "")));

@@ -2,7 +2,8 @@
 //!
 //! On node 1, `home` writes the join `file` and starts the threads. The `listener` accepts each
 //! `node`'s `channel`. The `manager` tracks the `members` and the `jobs` of `sbatch`, and carries out
-//! what the `policy` decides. Processes without a node are frozen (`waiting`).
+//! what the `policy` decides. Processes without a node are frozen (`waiting`). With `--via`, the
+//! file, the listener and Slurm are on another machine (`relay`).
 
 mod channel;
 mod file;
@@ -15,6 +16,7 @@ mod members;
 mod messages;
 mod node;
 mod policy;
+pub(super) mod relay;
 mod sbatch;
 mod waiting;
 
@@ -76,6 +78,14 @@ pub fn args() -> Vec<Arg> {
         )
         .allow_hyphen_values(true)
         .value_parser(sbatch::split),
+        option(
+            "via",
+            "HOST",
+            "Submit and listen on this login node, through ssh",
+        )
+        .value_parser(super::parse_host)
+        .requires("home")
+        .conflicts_with_all(["HOST", "join"]),
         option("jobs", "N", "How many jobs to use at a time [default: 1]")
             .value_parser(value_parser!(u16).range(1..=MAX_JOBS))
             .requires("home")
@@ -139,6 +149,7 @@ pub fn run(matches: &ArgMatches) -> Option<i32> {
     let portability = options.rfind(|it| it == "--portable" || it == "--no-portable");
     let options = home::Options {
         sbatch: matches.get_one("sbatch").cloned(),
+        via: matches.get_one("via").cloned(),
         jobs: matches.get_one("jobs").copied(),
         cpu_hours: matches.get_one("cpu-hours").copied(),
         idle_timeout: time("idle-timeout", IDLE_TIMEOUT),

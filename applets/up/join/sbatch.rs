@@ -1,10 +1,13 @@
 //! Runs `sbatch`, `squeue` and `scancel`.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use serde::{Deserialize, Serialize};
 
 use crate::applets::up::doubts::quoted;
 use crate::applets::up::link::PROGRAM_TIMEOUT;
@@ -63,7 +66,7 @@ pub fn split(text: &str) -> Result<Vec<String>, String> {
 }
 
 /// A line of squeue.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listed {
     pub id: String,
     pub is_pending: bool,
@@ -75,28 +78,56 @@ pub struct Listed {
     pub start: Option<String>,
 }
 
+#[derive(Serialize, Deserialize)]
+pub enum Call {
+    Submit,
+    List(Vec<String>),
+    Cancel(Vec<String>),
+}
+
+/// For each job, its line, or the end of its output if it has ended.
+pub type Listing = BTreeMap<String, Result<Listed, String>>;
+
+#[derive(Serialize, Deserialize)]
+pub enum Reply {
+    Submitted(Result<(String, Option<String>), String>),
+    Listed(Result<Listing, String>),
+    Cancelled(Result<(), String>),
+}
+
 #[derive(Clone)]
 pub struct Slurm {
     options: Vec<String>,
     join_file: PathBuf,
+    join_command: String,
     /// The cluster of the jobs, if sbatch has named one.
     pub cluster: Option<String>,
 }
 
 impl Slurm {
-    pub fn new(options: Vec<String>, join_file: &Path) -> Slurm {
+    pub fn new(options: Vec<String>, join_file: &Path, join_command: &str) -> Slurm {
         Slurm {
             options,
             join_file: join_file.into(),
+            join_command: join_command.into(),
             cluster: None,
         }
     }
 
+    pub fn execute(&self, call: Call) -> Reply {
+        let text = |error: io::Error| error.to_string();
+        match call {
+            Call::Submit => Reply::Submitted(self.submit().map_err(text)),
+            Call::List(ids) => Reply::Listed(self.list(ids).map_err(text)),
+            Call::Cancel(ids) => Reply::Cancelled(self.cancel(&ids).map_err(text)),
+        }
+    }
+
     /// Returns the job's ID and cluster.
-    pub fn submit(&self) -> io::Result<(String, Option<String>)> {
+    fn submit(&self) -> io::Result<(String, Option<String>)> {
         let mut output = OsString::from("--output=");
         output.push(self.join_file.to_string_lossy().replace('%', "%%") + ".%j.out");
-        let script = format!("--wrap=exec {} --submitted", join_command(&self.join_file)?);
+        let script = format!("--wrap=exec {} --submitted", self.join_command);
         let mut sbatch = Command::new("sbatch");
         // The user's options follow, and so take precedence.
         sbatch.args(["--parsable", "--job-name=mos", "--nodes=1", "--no-requeue"]);
@@ -111,15 +142,20 @@ impl Slurm {
         }
     }
 
-    /// The user's jobs that have not ended.
-    pub fn list(&self) -> io::Result<Vec<Listed>> {
+    fn list(&self, ids: Vec<String>) -> io::Result<Listing> {
         let mut squeue = self.command("squeue", "SQUEUE_");
         squeue.args(["--noheader", "--all", "--format=%i|%T|%C|%D|%S|%r"]);
         let printed = run(squeue.arg(format!("--user={}", unix::euid())))?;
-        Ok(printed.lines().filter_map(parse_listed).collect())
+        let listed = printed.lines().filter_map(parse_listed);
+        let mut listed = BTreeMap::from_iter(listed.map(|it| (it.id.clone(), it)));
+        let mut find = |id: &str| listed.remove(id).ok_or_else(|| self.take_output(id));
+        Ok(ids.iter().map(|id| (id.clone(), find(id))).collect())
     }
 
     pub fn cancel(&self, ids: &[String]) -> io::Result<()> {
+        if ids.is_empty() {
+            return Ok(());
+        }
         let cancelled = run(self.command("scancel", "SCANCEL_").arg("--quiet").args(ids));
         cancelled
             .map(drop)
@@ -151,13 +187,9 @@ impl Slurm {
 }
 
 /// The shell command with which a machine joins.
-pub fn join_command(file: &Path) -> io::Result<String> {
-    let program = std::env::current_exe()?.into_os_string();
-    Ok(format!(
-        "{} up --join {}",
-        quoted(&program),
-        quoted(&file.into())
-    ))
+pub fn join_command(program: &Path, file: &Path) -> String {
+    let [program, file] = [program, file].map(|it| quoted(&it.into()));
+    format!("{program} up --join {file}")
 }
 
 fn parse_listed(line: &str) -> Option<Listed> {

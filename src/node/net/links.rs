@@ -10,6 +10,7 @@ use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
 
 use super::addresses::local_addresses;
+use crate::config::joining::RELAY;
 use crate::config::links::LinksConf;
 use crate::config::{Config, Encryption, Paths, Security, outage};
 use crate::link::control::{self, Control, Event, Request, Settings};
@@ -46,7 +47,7 @@ impl Links {
         // The reload has reported an invalid file.
         let mut conf = LinksConf::read(&config.paths).unwrap_or_else(|_| old.conf.clone());
         conf.routes
-            .retain(|node, _| is_node(*node) && *node != config.address);
+            .retain(|node, _| (is_node(*node) || *node == RELAY) && *node != config.address);
         let (is_rerouted, is_needed) = (conf != old.conf, conf != LinksConf::default());
         let new = settings(config, conf);
         if new != *old {

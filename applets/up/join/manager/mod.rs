@@ -1,6 +1,7 @@
 //! The thread of node 1 that admits nodes and carries out the policy. The others send it [`Event`]s.
 
 mod nodes;
+mod relayed;
 mod status;
 
 use std::io;
@@ -8,18 +9,20 @@ use std::sync::mpsc::{Receiver, Sender};
 use std::time::{Duration, Instant};
 
 use super::file::Written;
-use super::home::Options;
-use super::jobs::{self, Jobs, News};
+use super::home::{Access, Options};
+use super::jobs::{Jobs, News};
 use super::members::{Member, Members, Stage};
 use super::messages::{Action, Cause, Orders, Report};
 use super::policy::{self, Deadline, Failure, Halt, Limits, Policy, View};
-use super::sbatch::{self, Slurm};
+use super::relay::client::{Relay, State};
+use super::sbatch::Reply;
 use super::waiting::{self, Demand, Server};
 use crate::applets::up::job;
 use crate::applets::up::link::Link;
 use crate::applets::up::roster::Roster;
 use crate::applets::up::verify::CpuLack;
 use crate::config::{Paths, joining, save};
+pub use relayed::INTERRUPTED;
 use status::Status;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -34,8 +37,10 @@ pub enum Event {
     /// The connection of this instance was closed.
     Closed(u64),
     Tested(u64, io::Result<Option<CpuLack>>),
-    Slurm(jobs::Reply),
+    Slurm(Reply),
     Demand(Demand),
+    /// The stream between node 1 and the relay has ended, in order or with this error.
+    RelayEnded(Result<(), String>),
     Stop,
 }
 
@@ -47,6 +52,7 @@ pub struct Manager {
     roster: Roster,
     join_command: String,
     file: Option<Written>,
+    relay: Option<Relay>,
     events: Sender<Event>,
     /// Gets one message: that the cluster can be used, or why not.
     started: Option<Sender<io::Result<()>>>,
@@ -65,12 +71,12 @@ pub struct Manager {
 impl Manager {
     pub fn new(
         options: Options,
-        (agent, roster, file): (Link, Roster, Written),
+        (agent, access): (Link, Access),
         events: Sender<Event>,
         started: Sender<io::Result<()>>,
     ) -> io::Result<Manager> {
         let paths = agent.facts.paths();
-        let slurm = (options.sbatch.clone()).map(|it| Slurm::new(it, &file.0));
+        let (roster, slurm) = (Roster::load(&paths, false)?, access.runner);
         let limits = Limits {
             jobs: slurm
                 .as_ref()
@@ -80,13 +86,14 @@ impl Manager {
         };
         Ok(Manager {
             members: Members::new(agent.facts.hostname.clone()),
-            join_command: sbatch::join_command(&file.0)?,
+            join_command: access.join_command,
             jobs: slurm.map(|it| Jobs::new(it, events.clone())),
             policy: Policy::new(limits),
             waiting: waiting::start(&paths, options.has_command, events.clone())?,
             status: Status::new(&paths),
             agent: Some(agent),
-            file: Some(file),
+            file: access.file,
+            relay: access.relay,
             started: Some(started),
             epoch: Instant::now(),
             demand: Demand::default(),
@@ -132,11 +139,13 @@ impl Manager {
         if let Some(Err(error)) = self.jobs.as_mut().map(|it| it.finish(&spared)) {
             eprintln!("mos up: {error}");
         }
+        self.end_relay(events);
         self.waiting.stop();
     }
 
     fn has_stopped(&self) -> bool {
-        let is_over = |at| self.members.all.is_empty() || Instant::now() >= at;
+        let is_over =
+            |at| self.members.all.is_empty() || Instant::now() >= at && !self.is_relay_needed();
         self.stops_at.is_some_and(is_over) && !self.jobs.as_ref().is_some_and(Jobs::is_busy)
     }
 
@@ -154,6 +163,10 @@ impl Manager {
                 news.into_iter().flatten().for_each(|it| self.on_news(it));
             }
             Event::Demand(demand) => self.demand = demand,
+            Event::RelayEnded(result) => {
+                self.on_relay_ended(result);
+                self.on_relay_lost();
+            }
             Event::Stop => self.stop(),
         }
     }
@@ -226,10 +239,12 @@ impl Manager {
             true => (Action::Exit(None), EXIT_TIMEOUT),
             false => (Action::Drain(Cause::ClusterEnds), DRAIN_TIMEOUT),
         };
-        // A temporary node 1 ends first, so that it does not report the others as lost.
-        if let Some(agent) = self.agent.take().filter(|_| self.options.has_command) {
-            job::await_jobs(&agent);
+        if let Some(agent) = self.agent.as_ref().filter(|_| self.options.has_command) {
+            job::await_jobs(agent);
         }
+        // A temporary node 1 ends first, so that it does not report the others as lost. But a relay
+        // is reached through its link process.
+        self.agent.take_if(|_| self.relay.is_none());
         for member in self.members.all.values_mut() {
             member.action = action.clone();
         }
@@ -241,7 +256,12 @@ impl Manager {
     }
 
     fn tick(&mut self) {
-        if self.stops_at.is_some() {
+        self.watch_relay();
+        if self.stops_at.is_some() || self.relay_is(State::Lost) {
+            if self.is_relay_needed() {
+                self.remove_lost();
+                self.show_status();
+            }
             return self.waiting.update(Vec::new(), None);
         }
         self.revive_mosd();

@@ -13,20 +13,12 @@ use crate::applets::up::join::policy::Failure;
 use crate::applets::up::protocol::Request;
 use crate::applets::up::roster::{FIRST, MAX_NODES};
 use crate::applets::up::verify::{self, CpuLack};
+use crate::config::joining::RELAY;
 use crate::config::{MosrunConf, Paths};
 use crate::link::control;
 
 /// A test can fail because another node joins, which restarts gossip.
 const TEST_ATTEMPTS: usize = 4;
-
-fn exit(error: Option<String>) -> Orders {
-    Orders {
-        number: 0,
-        slots: Vec::new(),
-        action: Action::Exit(error),
-        has_others: false,
-    }
-}
 
 fn test(paths: &Paths, node: Ipv4Addr) -> io::Result<Option<CpuLack>> {
     let migrate = || verify::reach(paths, node).and_then(|()| verify::migration(paths, node));
@@ -39,12 +31,12 @@ impl Manager {
         let instance = report.instance;
         if !self.members.all.contains_key(&instance) {
             let error = match report.number {
-                _ if self.stops_at.is_some() => return exit(None),
+                _ if self.stops_at.is_some() => return Orders::exit(None),
                 Some(_) => Some("it was unreachable for too long".into()),
                 None => self.admit(report.clone()).err().map(|it| it.to_string()),
             };
             if error.is_some() {
-                return exit(error);
+                return Orders::exit(error);
             }
         }
         let state = report.state.clone();
@@ -57,7 +49,9 @@ impl Manager {
             State::Failed(why) => self.remove(instance, Err(format!("has failed: {why}")), false),
             State::Starting | State::Draining(_) => {}
         }
-        self.members.orders(instance).unwrap_or_else(|| exit(None))
+        self.members
+            .orders(instance)
+            .unwrap_or_else(|| Orders::exit(None))
     }
 
     fn admit(&mut self, report: Report) -> io::Result<()> {
@@ -76,16 +70,21 @@ impl Manager {
         if !self.members.add(report, Instant::now()) {
             return Err(io::Error::other(format!("the limit is {MAX_NODES} nodes")));
         }
-        let files = messages::files(&mut self.roster, self.members.slots(), FIRST, None);
-        let agent = self.agent.as_ref().ok_or(io::ErrorKind::NotConnected)?;
-        let updated =
-            (agent.ask(&Request::Update(files))).and_then(|_| agent.ask(&Request::Reload));
+        let updated = self.write_maps();
         if updated.is_err() {
             self.members.remove(instance);
         } else if let (Some(jobs), Some(job)) = (&mut self.jobs, job) {
             jobs.on_connected(&job);
         }
-        updated.map(drop)
+        updated
+    }
+
+    pub(super) fn write_maps(&mut self) -> io::Result<()> {
+        let hub = self.relay.as_ref().map(|it| (RELAY, it.route.clone()));
+        let files = messages::files(&mut self.roster, self.members.slots(), FIRST, hub);
+        let agent = self.agent.as_ref().ok_or(io::ErrorKind::NotConnected)?;
+        agent.ask(&Request::Update(files))?;
+        agent.ask(&Request::Reload).map(drop)
     }
 
     fn begin_test(&mut self, instance: u64) {
@@ -157,7 +156,7 @@ impl Manager {
     }
 
     /// `how` continues the sentence "The node ...". `may_remain`: its job may still be running.
-    fn remove(&mut self, instance: u64, how: Result<String, String>, may_remain: bool) {
+    pub(super) fn remove(&mut self, instance: u64, how: Result<String, String>, may_remain: bool) {
         let Some(member) = self.members.remove(instance) else {
             return;
         };

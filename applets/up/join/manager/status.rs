@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use super::Manager;
 use crate::applets::up::join::kept;
 use crate::applets::up::join::policy::{Halt, Node};
+use crate::applets::up::join::relay::client::State;
 use crate::config::{Paths, save};
 
 pub struct Status {
@@ -82,6 +83,9 @@ impl Manager {
     }
 
     fn halt_line(&self) -> Option<String> {
+        if self.relay_is(State::Lost) {
+            return None;
+        }
         let why = match self.policy.halt().filter(|_| !self.has_failed_to_start())? {
             Halt::Failures => "because they keep failing",
             Halt::CpuHours => "because the CPU hours are used up",
@@ -119,7 +123,9 @@ impl Manager {
             }
             self.status.shown[at] = key;
         }
+        text.extend(self.relay_line().map(|it| it + "\n"));
         text += &match self.jobs {
+            _ if self.relay_is(State::Lost) => "for new nodes, first run \"mos down\"\n".into(),
             Some(_) => format!(
                 "{:.1} CPU hours were allocated\n",
                 self.policy.used_cpu_hours()

@@ -17,7 +17,8 @@ use crate::applets::up::roster::{FIRST, Roster};
 use crate::applets::up::routes::loopback_address;
 use crate::applets::up::slurm::Share;
 use crate::applets::up::{Scope, job, verify};
-use crate::config::joining::HOME;
+use crate::config::joining::{HOME, RELAY};
+use crate::config::links::Route;
 use crate::config::{BatchConf, Paths, host_name};
 use crate::link::control;
 use crate::node::measure_bandwidth;
@@ -151,6 +152,10 @@ impl<'a> Node<'a> {
         node.link.ask(&Request::Create(settings))?;
         node.write_maps()?;
         node.link.ask(&Request::Start)?;
+        if file.is_relayed {
+            // Until then, a connection to node 1 fails at once.
+            verify::wait_until(&mut || Ok(control::proxy(&node.paths, RELAY)?.is_some()))?;
+        }
         let measure = || {
             verify::reach(&node.paths, HOME)?;
             measure_bandwidth(&node.paths, HOME, 0.0)
@@ -163,9 +168,11 @@ impl<'a> Node<'a> {
     }
 
     fn write_maps(&self) -> io::Result<()> {
-        let (mut roster, home) = (Roster::load(&self.paths, false)?, self.session.address());
+        let mut roster = Roster::load(&self.paths, false)?;
+        let hub = if self.file.is_relayed { RELAY } else { HOME };
+        let route = Route::Tcp(self.session.address());
         let Orders { slots, number, .. } = &self.orders;
-        let files = messages::files(&mut roster, slots, *number, Some(home));
+        let files = messages::files(&mut roster, slots, *number, Some((hub, route)));
         self.link.ask(&Request::Update(files)).map(drop)
     }
 
