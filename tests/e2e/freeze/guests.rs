@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::support::fixtures::freeze::{PREEMPT, act_as_manager};
+use crate::support::{scripts, source};
 
 const SIZE_MB: u64 = 24;
 
@@ -104,4 +105,18 @@ fn a_failed_host_leaves_it_frozen() {
     }
     done(&cluster, pid, Target::Continue);
     finish(counter, "at home");
+}
+
+/// The new node fetches the file on demand, and must not take the page under the written one for zeros.
+#[test]
+fn a_written_page_does_not_hide_its_file_from_another_mapping() {
+    let script = r#"
+        cd $MOSIX_ROOT; echo 0 >$MOS_PLAYGROUND/node-2/etc/mosix/up.joins
+        exec 9>etc/mosix/var/up.thaws; flock 9
+        mosrun $(python) -S $program & p=$!
+        until_ok test -e ready; move $p preempt; move $p 3
+        touch go; wait $p || fail "wrong contents"
+    "#;
+    let program = source("recovery/two_mappings.py");
+    scripts::playground(3, &format!("program={program:?}{script}"));
 }

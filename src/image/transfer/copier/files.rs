@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::{Copier, Files, SentFile, Stamp, shifted};
 use crate::image::format::areas::is_for_monitors;
-use crate::image::format::ranges::{Range, common, minus, total, union};
+use crate::image::format::ranges::{Range, common, minus, total, union, within};
 pub(super) use crate::image::transfer::cached_files::open;
 use crate::image::transfer::cached_files::{self, Candidate, Has};
 use crate::image::transfer::compression::Squeeze;
@@ -94,10 +94,12 @@ impl Copier {
         files.filter(|(_, file)| !is_there(file)).collect()
     }
 
-    /// Sends what is the files' and not known to the receiver.
+    /// Sends what is the files' and not known to the receiver. `saved` are further pages that the process has
+    /// changed, although its deputy has not.
     pub(super) fn send_files(
         &mut self,
         areas: &[Area],
+        saved: &[Range],
         sender: &mut Sender<'_, impl Write>,
     ) -> io::Result<()> {
         if self.files == Files::There {
@@ -107,7 +109,8 @@ impl Copier {
         let fetched = self.fetched(areas);
         let mut files = Vec::new();
         for (area, file) in self.unshelved(areas) {
-            let own = own(area, &map)?;
+            let saved = Vec::from_iter(within(saved, area.start, area.end));
+            let own = union(&own(area, &map)?, &saved);
             let known = self.known_file(file);
             let known = &mut self.known[known];
             known.wrong = union(&known.wrong, &shifted(&own, area.start, file.offset));

@@ -346,7 +346,7 @@ impl Copier {
         let mut squeeze = self.squeeze;
         let mut sender = Sender::new(self.pid, out, squeeze.as_mut());
         self.forget_changed();
-        self.send_files(areas, &mut sender)?;
+        self.send_files(areas, saved.map_or(&[], |_| &look.send), &mut sender)?;
         sender.saved = saved;
         self.send_common(areas, &look.common, &mut sender)?;
         let inherited = self.inherited.take();
