@@ -16,7 +16,7 @@ limit() { echo "$1M" >"$LIMIT_FILE"; }
 all() { yes "$1" | head -n "$2" | xargs; }
 have_grown() { [ "$(on 2 ps -C python3 -o rss= | awk -v mb="$2" '$1 > mb * 1024' | wc -l)" = "$1" ]; }
 
-exits 1 env FREEZE_DIR=/no/such mos up --listen join -- true
+exits 127 env FREEZE_DIR=/no/such mos up --listen join -- true
 says "cannot create files in /no/such (FREEZE_DIR)"
 
 limit 1000
@@ -52,6 +52,7 @@ start turns 1 mos up --listen join -- --workers=2 $lasting turns pool 400
 logs turns "run this on it"
 node first
 await have_grown 2 400
+await test -s turns.lines
 tell first TERM
 await are_at turns "frozen frozen"
 node second --memory 700

@@ -5,6 +5,7 @@
 //! This runs on a thread of its own, because a freeze takes as long as the disk needs.
 
 mod orders;
+mod reservations;
 mod space;
 mod turns;
 
@@ -29,6 +30,7 @@ use crate::sys::{abi, procfs, room};
 use crate::wire::control::{FromMosd, Frozen, Place, ProcInfo, Target, ToMosd};
 use crate::wire::hints;
 use orders::{Failure, Order};
+use reservations::Reservations;
 use space::Space;
 use turns::{Guest, Turns, Verdict};
 
@@ -86,20 +88,6 @@ impl Input {
             && self.servers.iter().all(|it| it.usage.room_mb < megabytes)
             && turns::is_worth_waiting(&self.servers, megabytes)
     }
-
-    /// Chooses the least loaded server with room, and counts the process there.
-    fn reserve(&mut self, megabytes: u32) -> Option<Ipv4Addr> {
-        let load = |it: &Server| f64::from(it.usage.running + 100) / it.cpus;
-        let fitting = self
-            .servers
-            .iter_mut()
-            .filter(|it| it.usage.room_mb >= megabytes);
-        let server = fitting.min_by(|a, b| load(a).total_cmp(&load(b)))?;
-        server.usage.room_mb -= megabytes;
-        server.usage.guests_mb += megabytes;
-        server.usage.running += 100;
-        Some(server.address)
-    }
 }
 
 pub struct Handle {
@@ -115,6 +103,7 @@ pub fn start(paths: &Paths, has_command: bool, events: Sender<Event>) -> io::Res
         thaw_lock: File::create(joining::thaw_lock(paths))?,
         space: Space::new(paths)?,
         turns: Turns::default(),
+        reservations: Reservations::default(),
         input: Arc::clone(&input),
         events,
         processes: BTreeMap::new(),
@@ -228,6 +217,7 @@ struct Waiting {
     thaw_lock: File,
     space: Space,
     turns: Turns,
+    reservations: Reservations,
     input: Arc<Mutex<Input>>,
     events: Sender<Event>,
     processes: BTreeMap<i32, Process>,
@@ -243,7 +233,8 @@ impl Waiting {
 
     fn run(&mut self) {
         loop {
-            let input = self.input();
+            let mut input = self.input();
+            self.reservations.apply(&mut input.servers, Instant::now());
             let is_last = input.is_last;
             let operation = input
                 .has_work
@@ -356,7 +347,7 @@ impl Waiting {
         if is_signalled {
             process.exempt_until = Some(Instant::now() + EXEMPTION);
         }
-        if let Some(node) = input.reserve(megabytes) {
+        if let Some(node) = self.reservations.reserve(&mut input.servers, megabytes) {
             if wait.is_direct && wait.refusals < DIRECT_ATTEMPTS {
                 order.targets.clear();
             }
