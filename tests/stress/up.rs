@@ -213,6 +213,7 @@ fn nodes_join_a_laptop_through_a_login_node() {
         "failures are reported",
         "one login, and no open port",
         "a handover does not cross the laptop's link",
+        "a process is frozen on the laptop",
         "a stalled node blocks no other",
         "a broken connection is replaced",
         "the end of the relay is reported",

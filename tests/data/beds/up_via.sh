@@ -61,6 +61,11 @@ are_at job 3 || fail "not on node 3"
 [ $(($(traffic) - before)) -lt 10000000 ] || fail "$(($(traffic) - before)) bytes at the laptop"
 echo "a handover does not cross the laptop's link"
 
+move job preempt
+answers job thawed
+await are_at job 3
+echo "a process is frozen on the laptop"
+
 await_reuse
 add_node stalled 2 job
 await sh -c '[ $(grep -c "node 2 (host2) has joined" job.log) = 2 ]'

@@ -14,6 +14,7 @@ node() {
 }
 limit() { echo "$1M" >"$LIMIT_FILE"; }
 all() { yes "$1" | head -n "$2" | xargs; }
+peak_kb() { awk '/^VmHWM/ { print $2 }' "/proc/$1/status"; }
 have_grown() { [ "$(on 2 ps -C python3 -o rss= | awk -v mb="$2" '$1 > mb * 1024' | wc -l)" = "$1" ]; }
 
 exits 127 env FREEZE_DIR=/no/such mos up --listen join -- true
@@ -24,6 +25,11 @@ start pool 1 mos up --listen join -- --workers=8 $lasting pool pool 300
 logs pool "run this on it"
 node first --cpus 8
 await have_grown 8 300
+# A worker may have allocated before it first left.
+for pid in $(cat pool.pids); do
+    echo 5 >"/proc/$pid/clear_refs"
+    peak_kb "$pid" >"peak-$pid"
+done
 tell first TERM
 ended first 0
 await are_at pool "$(all frozen 8)"
@@ -31,7 +37,7 @@ node second --cpus 8
 await is_remote pool
 progresses pool
 for pid in $(cat pool.pids); do
-    [ "$(awk '/^VmHWM/ { print $2 }' "/proc/$pid/status")" -lt 100000 ] || fail "$pid was loaded at home"
+    [ $(($(peak_kb "$pid") - $(cat "peak-$pid"))) -lt 50000 ] || fail "$pid was loaded at home"
 done
 finish pool
 ended second 0

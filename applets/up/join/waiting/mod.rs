@@ -37,6 +37,8 @@ use turns::{Guest, Turns, Verdict};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The nodes' reports need this long to show new guests.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
+/// The same until the policy counts them as work.
+const SETTLE_TIME: Duration = Duration::from_secs(15);
 /// A process computes if it runs or is runnable for this part of the time.
 const BUSY: f64 = 0.5;
 /// How long it may do so here before it is frozen, and before it is reported.
@@ -137,8 +139,6 @@ struct Wait {
     megabytes: u32,
     /// It can go from its file to a node, without passing through this machine's memory.
     is_direct: bool,
-    /// It was frozen while nothing computed, so it needs no new node.
-    is_idle: bool,
     /// A guest has been frozen to make room for it.
     has_turn: bool,
     refusals: u32,
@@ -150,7 +150,6 @@ impl Wait {
             since: Instant::now(),
             megabytes,
             is_direct: false,
-            is_idle: false,
             has_turn: false,
             refusals: 0,
         }
@@ -163,6 +162,8 @@ struct Process {
     sample: Option<(u64, Instant)>,
     busy_since: Option<Instant>,
     away_since: Option<Instant>,
+    /// Nothing computed when its node began to leave, so it needs no new one.
+    is_idle: bool,
     /// Set while it is frozen for lack of a node.
     wait: Option<Wait>,
     exempt_until: Option<Instant>,
@@ -174,15 +175,17 @@ impl Process {
     fn follow(&mut self, info: &ProcInfo, input: &Input, now: Instant) {
         self.wait.take_if(|_| info.frozen != Frozen::Preempted);
         if let Some(megabytes) = info.stays.as_deref().and_then(hints::frozen_guest_mb) {
-            let is_idle = input.has_work == Some(false);
-            let wait = self.wait.get_or_insert(Wait {
-                is_idle,
-                ..Wait::new(megabytes)
-            });
+            let wait = self.wait.get_or_insert(Wait::new(megabytes));
             (wait.megabytes, wait.is_direct) = (megabytes, true);
         }
         let is_away = matches!(info.place, Place::Away(_));
         self.away_since = is_away.then(|| self.away_since.unwrap_or(now));
+        // Processes in transit do not count as work, so a node that drains tells nothing.
+        if runs_here(info) || (input.servers.iter()).any(|it| info.place == Place::Away(it.address))
+        {
+            let has_settled = self.away_since.is_some_and(|it| now - it >= SETTLE_TIME);
+            self.is_idle = has_settled && input.has_work == Some(false);
+        }
         if !runs_here(info) {
             (self.sample, self.busy_since) = (None, None);
         }
@@ -355,7 +358,7 @@ impl Waiting {
             self.demand.computing += 1;
             return Some(order);
         }
-        if is_signalled || input.has_work.is_none() || wait.is_idle && fits_here {
+        if is_signalled || input.has_work.is_none() || process.is_idle && fits_here {
             return Some(order);
         }
         self.demand.frozen += 1;
