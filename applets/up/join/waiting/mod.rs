@@ -5,6 +5,7 @@
 //! This runs on a thread of its own, because a freeze takes as long as the disk needs.
 
 mod orders;
+mod process;
 mod reservations;
 mod space;
 mod turns;
@@ -28,8 +29,8 @@ use crate::config::{Paths, joining};
 use crate::sys::unix::{self, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM};
 use crate::sys::{abi, procfs, room};
 use crate::wire::control::{FromMosd, Frozen, Place, ProcInfo, Target, ToMosd};
-use crate::wire::hints;
 use orders::{Failure, Order};
+use process::{Process, Wait};
 use reservations::Reservations;
 use space::Space;
 use turns::{Guest, Turns, Verdict};
@@ -37,7 +38,7 @@ use turns::{Guest, Turns, Verdict};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The nodes' reports need this long to show new guests.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
-/// The same until the policy counts them as work.
+/// The same until they, and the policy's demand, can be relied on.
 const SETTLE_TIME: Duration = Duration::from_secs(15);
 /// A process computes if it runs or is runnable for this part of the time.
 const BUSY: f64 = 0.5;
@@ -130,87 +131,6 @@ impl Handle {
         };
         self.thread.thread().unpark();
         let _ = self.thread.join();
-    }
-}
-
-#[derive(Clone, Copy)]
-struct Wait {
-    since: Instant,
-    megabytes: u32,
-    /// It can go from its file to a node, without passing through this machine's memory.
-    is_direct: bool,
-    /// A guest has been frozen to make room for it.
-    has_turn: bool,
-    refusals: u32,
-}
-
-impl Wait {
-    fn new(megabytes: u32) -> Wait {
-        Wait {
-            since: Instant::now(),
-            megabytes,
-            is_direct: false,
-            has_turn: false,
-            refusals: 0,
-        }
-    }
-}
-
-#[derive(Default)]
-struct Process {
-    /// The nanoseconds for which it has run or been runnable, and when they were read.
-    sample: Option<(u64, Instant)>,
-    busy_since: Option<Instant>,
-    away_since: Option<Instant>,
-    /// Nothing computed when its node began to leave, so it needs no new one.
-    is_idle: bool,
-    /// Set while it is frozen for lack of a node.
-    wait: Option<Wait>,
-    exempt_until: Option<Instant>,
-    /// Why it was last not frozen, or not migrated.
-    refusal: Option<String>,
-}
-
-impl Process {
-    fn follow(&mut self, info: &ProcInfo, input: &Input, now: Instant) {
-        self.wait.take_if(|_| info.frozen != Frozen::Preempted);
-        if let Some(megabytes) = info.stays.as_deref().and_then(hints::frozen_guest_mb) {
-            let wait = self.wait.get_or_insert(Wait::new(megabytes));
-            (wait.megabytes, wait.is_direct) = (megabytes, true);
-        }
-        let is_away = matches!(info.place, Place::Away(_));
-        self.away_since = is_away.then(|| self.away_since.unwrap_or(now));
-        // Processes in transit do not count as work, so a node that drains tells nothing.
-        if runs_here(info) || (input.servers.iter()).any(|it| info.place == Place::Away(it.address))
-        {
-            let has_settled = self.away_since.is_some_and(|it| now - it >= SETTLE_TIME);
-            self.is_idle = has_settled && input.has_work == Some(false);
-        }
-        if !runs_here(info) {
-            (self.sample, self.busy_since) = (None, None);
-        }
-    }
-
-    /// `is_first`: it may leave but never has, and no other process needs a CPU.
-    fn sample(&mut self, pid: i32, is_first: bool, now: Instant) -> io::Result<()> {
-        let stat = procfs::stat(pid)?;
-        // The scheduler's statistics cover only the main thread.
-        let waited = procfs::schedule(pid).map_or(0, |it| it.1);
-        let wanted = stat.utime_ns + stat.stime_ns + waited;
-        let is_busy = match self.sample.replace((wanted, now)) {
-            Some((before, at)) => {
-                wanted.saturating_sub(before) as f64 >= BUSY * (now - at).as_nanos() as f64
-            }
-            None => stat.state == b'R',
-        };
-        let is_setup = is_first && Duration::from_nanos(stat.utime_ns + stat.stime_ns) < SETUP;
-        let since = self.busy_since.filter(|_| !is_setup).unwrap_or(now);
-        self.busy_since = is_busy.then_some(since);
-        Ok(())
-    }
-
-    fn has_computed_for(&self, time: Duration) -> bool {
-        self.busy_since.is_some_and(|it| it.elapsed() >= time)
     }
 }
 
@@ -351,7 +271,7 @@ impl Waiting {
             process.exempt_until = Some(Instant::now() + EXEMPTION);
         }
         if let Some(node) = self.reservations.reserve(&mut input.servers, megabytes) {
-            if wait.is_direct && wait.refusals < DIRECT_ATTEMPTS {
+            if wait.is_direct && (wait.refusals < DIRECT_ATTEMPTS || !fits_here) {
                 order.targets.clear();
             }
             order.targets.push(Target::Node(node));
@@ -362,6 +282,12 @@ impl Waiting {
             return Some(order);
         }
         self.demand.frozen += 1;
+        if turns::is_worth_waiting(&input.servers, megabytes) {
+            wait.fitted_at = Instant::now();
+        } else if wait.fitted_at.elapsed() < SETTLE_TIME {
+            // A node reports too little room just after it has joined, or a guest has left.
+            return None;
+        }
         // One that was frozen here has fitted before.
         let request = (
             megabytes,
@@ -392,8 +318,15 @@ impl Waiting {
             for (order, result) in orders.drain(..results.len()).zip(results) {
                 result.into_iter().for_each(|it| self.on_result(&order, it));
             }
-            // The others are decided anew if their node is leaving by now.
-            let servers = self.input().servers;
+            // The others are decided anew if their node is leaving by now, or home may have filled.
+            let Input {
+                servers, has_work, ..
+            } = self.input();
+            orders.retain(|it| {
+                has_work.is_none()
+                    || it.targets != [Target::Continue]
+                    || pending_signals(it.pid) & URGENT != 0
+            });
             let is_gone = |to: &Target| matches!(to, Target::Node(node) if servers.iter().all(|it| it.address != *node));
             if orders.iter().flat_map(|it| &it.targets).any(is_gone) {
                 return;
@@ -430,6 +363,17 @@ impl Waiting {
                 let _ = unix::kill(pid, SIGKILL);
             }
             Target::Continue => report(&mut self.reported, pid, "cannot be thawed yet", why),
+            _ if process
+                .wait
+                .is_some_and(|it| it.refusals == DIRECT_ATTEMPTS) =>
+            {
+                report(
+                    &mut self.reported,
+                    pid,
+                    "cannot go from its file to a node",
+                    why,
+                )
+            }
             _ => {}
         }
     }
