@@ -53,6 +53,9 @@ int main(int argc, char **argv) {
     int file = viewed ? open(argv[4], O_RDONLY) : -1;
     volatile char *view = viewed ? mmap(NULL, 4096, PROT_READ, MAP_SHARED, file, 0) : NULL;
     int threads = argc > 5 ? atoi(argv[5]) : 0;
+    // With threads, it writes to the first 4 MiB.
+    if (threads && more < 4 << 20)
+        return 2;
     for (int n = 0; n < threads; n++)
         if (pthread_create(&(pthread_t){0}, NULL, adds, &own[n]))
             return 9;

@@ -72,7 +72,7 @@ fn a_failed_mover_leaves_one_copy() {
     let _lock = act_as_manager(&cluster, 3);
     for point in FREEZE_POINTS.iter().filter(|it| it.starts_with("freeze")) {
         for fault in [point.to_string(), format!("{point}:die")] {
-            let counter = Counter::start_there(&cluster, "2", "1", &[("MOS_FAULT", &fault)]);
+            let counter = Counter::start_there(&cluster, "2", "4", &[("MOS_FAULT", &fault)]);
             let pid = counter.pid();
             let is_frozen = order(&cluster, pid as i32, PREEMPT).unwrap().is_done();
             assert_eq!(
