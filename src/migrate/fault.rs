@@ -1,6 +1,6 @@
 //! Named fault points: `MOS_FAULT=NAME` makes that point fail, `MOS_FAULT=NAME:die` ends the process there without clean-up, and
 //! `MOS_FAULT=NAME:die~US` at some moment within so many microseconds from there on, and `MOS_FAULT=NAME:stop` stops it there, once,
-//! until `SIGCONT`.
+//! until `SIGCONT`. `MOS_FAULT=NAME:wait` blocks only that thread, until the file `resume` exists in its node's root.
 //! `MOS_FAULT=WHO/NAME` arms it only in processes of that name (`mos-host`, `mos-mover`), or of the node with that root directory.
 //! Tests fire them one by one; each must end with exactly one live copy of the program.
 
@@ -107,6 +107,8 @@ pub(crate) const CHANNEL_POINT: &str = "recovery.channel";
 
 /// The warden is about to interrupt a deputy for its host. A failure skips the interruption.
 pub(crate) const INTERRUPT_POINT: &str = "warden.interrupt";
+/// The same on the thread that does it.
+pub(crate) const INTERRUPTER_POINT: &str = "warden.interrupter";
 
 /// The warden checks a remote process. A failure closes its control connection.
 pub(crate) const CONTROL_POINT: &str = "warden.control";
@@ -136,6 +138,7 @@ enum Action {
     Fail,
     Die,
     Stop,
+    Wait,
     DieWithin(Duration),
 }
 
@@ -146,6 +149,7 @@ impl Action {
             (_, Some(us)) => Action::DieWithin(Duration::from_micros(us)),
             ("die", _) => Action::Die,
             ("stop", _) => Action::Stop,
+            ("wait", _) => Action::Wait,
             _ => Action::Fail,
         }
     }
@@ -201,6 +205,7 @@ pub fn point(name: &'static str) -> io::Result<()> {
                 JOURNAL_POINT,
                 CHANNEL_POINT,
                 INTERRUPT_POINT,
+                INTERRUPTER_POINT,
                 CONTROL_POINT
             ]
         ]
@@ -218,6 +223,13 @@ pub fn point(name: &'static str) -> io::Result<()> {
         Action::Stop => {
             static ONCE: Once = Once::new();
             ONCE.call_once(stop);
+            Ok(())
+        }
+        Action::Wait => {
+            let root = PathBuf::from(std::env::var_os("MOSIX_ROOT").unwrap_or_default());
+            while !root.join("resume").exists() {
+                std::thread::sleep(Duration::from_millis(10));
+            }
             Ok(())
         }
         Action::DieWithin(time) => die_within(time),

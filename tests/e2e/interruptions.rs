@@ -162,11 +162,12 @@ fn a_late_interruption_does_not_shorten_the_next_write() {
         start read_then_write --workers -L -h; move $p 2
         until_ok sh -c 'mosps -w | grep "unprotected: .*too much time"'; touch calm
         # The host has asked for the read to be interrupted, in order to renew the protection.
-        until_ok warden_is_stopped
-        echo >&7; until_ok has_called_write; kill -CONT $stopped
+        until_ok grep warden.interrupter $MOS_LOG_FILE
+        echo >&7; until_ok has_called_write; touch resume
         until_ok at_node $p 2; has_written
         "#;
-    with_fault("warden.interrupt:stop", text);
+    // The rest of the warden must run, since the host may first ask it for credit.
+    with_fault("warden.interrupter:wait", text);
 }
 
 #[test]

@@ -10,6 +10,7 @@ use std::os::unix::net::UnixStream;
 use crate::home::warden::link::HostId;
 use crate::home::warden::migration::Movers;
 use crate::image::capture;
+use crate::migrate::fault;
 use crate::sys::ids::Pid;
 use crate::sys::ptrace::Running;
 use crate::sys::stub;
@@ -74,6 +75,7 @@ fn start(pid: Pid) -> io::Result<UnixStream> {
 
 /// If the deputy was in a forwarded syscall, its stub reports that the syscall did not happen.
 fn try_interrupt(pid: Pid) -> io::Result<()> {
+    fault::point(fault::INTERRUPTER_POINT)?;
     let Some(task) = Running::seize(pid.0, 0)?.stop_past_signals()? else {
         return Ok(());
     };
