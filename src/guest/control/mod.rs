@@ -9,6 +9,7 @@
 
 pub(crate) mod copies;
 mod idle;
+pub(crate) mod keepalive;
 pub(crate) mod loss;
 mod mosd;
 mod outage;

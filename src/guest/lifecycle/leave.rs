@@ -8,6 +8,7 @@ use crate::config;
 use crate::guest::Guest;
 use crate::guest::control::MigrationRequest;
 use crate::guest::control::copies;
+use crate::guest::control::keepalive::with_keepalive;
 use crate::guest::host::{ignore_esrch, lock};
 use crate::guest::lifecycle::pre_copy::{
     Outbound, home_may_freeze, should_pre_copy, start_pre_copy,
@@ -102,7 +103,7 @@ impl Guest {
     ) -> io::Result<Result<Figures, Refusal>> {
         let mut backoff = MIN_BACKOFF;
         loop {
-            let result = self.send(request);
+            let result = with_keepalive(&self.task.shared_control(), || self.send(request));
             let current = &mut self.task.first();
             if result.is_ok()
                 || !request.is_forced

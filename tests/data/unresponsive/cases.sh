@@ -61,3 +61,16 @@ timeouts() {
     kill -CONT $hosts $all_of_2; touch go
     ends waits 0 done
 }
+
+# The destination runs so rarely that the transfer outlasts the timeout. Without its mosd, the source is probed at once.
+slow_migration() {
+    sed -i '1i $data = "x"; $data x= 1 << 30;' waiter
+    start large -L -2
+    mosmigrate $large 3
+    is_receiving() { hosts=$(descendants $(mosd 3)); ps -o stat= -p "$(echo $hosts)" | grep T; }
+    until_ok is_receiving; kill -STOP $(mosd 2)
+    for step in $(seq 20); do sleep 1; kill -CONT $hosts; sleep 0.005; kill -STOP $hosts; done
+    is_quiet large; at_node $large 2 || fail "the transfer was too fast"
+    kill -CONT $hosts $(mosd 2); until_ok at_node $large 3
+    touch go; ends large 0 done
+}
