@@ -1,7 +1,12 @@
 //! Writes to regular files do not wait for home, and have their native results.
 
-use crate::support::fixtures::writers::{compare_with_native, run};
+use crate::support::fixtures::writers::{compare_fds_with_native, compare_with_native, run};
 use crate::support::{compile, scripts};
+
+#[test]
+fn random_syscalls_on_fds_have_their_native_results() {
+    compare_fds_with_native(1000, "-L -2");
+}
 
 #[test]
 fn a_reader_sees_all_that_it_is_told_of() {

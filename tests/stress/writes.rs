@@ -1,7 +1,14 @@
 //! Deferred writes under random changes, migrations and kills.
 
-use crate::support::fixtures::writers::{compare_with_native, run};
+use crate::support::fixtures::writers::{compare_fds_with_native, compare_with_native, run};
 use crate::support::random;
+
+#[test]
+fn random_syscalls_on_fds_have_their_native_results() {
+    for options in ["-L -2", "--workers -L -h"] {
+        compare_fds_with_native(6000, options);
+    }
+}
 
 #[test]
 fn readers_see_all_that_they_are_told_of() {
