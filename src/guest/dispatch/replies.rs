@@ -24,8 +24,9 @@ impl Guest {
                 current.observe_outside()
             }
             Ok(StubFrame::Reply { .. }) if current.deputy().was_unheeded() => Ok(()),
-            Ok(StubFrame::Reply { value, out }) if current.deputy().awaits_writes() => {
-                current.deputy().on_writes_reply(value, &out)
+            Ok(StubFrame::Reply { out, .. }) if current.deputy().awaits_writes() => {
+                current.deputy().on_writes_reply(&out);
+                Ok(())
             }
             Ok(StubFrame::Reply { value, out }) => {
                 let Phase::Forwarded(sent) = current.thread_mut().enter(Phase::Running) else {

@@ -84,7 +84,7 @@ fn send(
     forward: Forward,
     progress: Progress,
 ) -> io::Result<Action> {
-    if !current.is_single_threaded() && current.deputy().has_deferred_mapping() {
+    if !current.is_single_threaded() && current.deputy().queue().has(abi::SYS_MMAP) {
         // Another thread's request, which may need the mapping, could overtake this one.
         current.flush_all()?;
     }

@@ -18,11 +18,11 @@ use crate::guest::host::Syscall;
 use crate::guest::task::{
     Action, Current, FileStat, Medium, Stamp, Thread, Version, may_open_interface,
 };
-use crate::migrate::deputy::writes::{Deferred, MAX_BATCH, MAX_INLINE, STEP_OVERHEAD};
+use crate::migrate::deputy::deferred::{AREA, MAX_BATCH, MAX_INLINE};
+use crate::migrate::deputy::queue::{Output, WRITE_OVERHEAD, Write};
 use crate::sys::abi;
 use crate::sys::ids::Fd;
 use crate::sys::stub::file_state::FileState;
-use crate::sys::stub::stage::file_format::FileStep;
 use crate::sys::stub::stage::journal::{COUNTED, LOGGED};
 use crate::syscall::{self, Change, Forward, GuestMemory, Portion};
 
@@ -34,7 +34,7 @@ const LIFETIME: Duration = Duration::from_millis(250);
 const MAX_OFFSET: u64 = 16 << 30;
 const MAX_FILES: usize = 256;
 
-struct Output {
+struct OutputFile {
     inode: u32,
     size: u64,
     /// `None` if anything but this fd can move it.
@@ -45,7 +45,7 @@ struct Output {
 
 #[derive(Default)]
 pub(super) struct Outputs {
-    files: BTreeMap<Fd, Output>,
+    files: BTreeMap<Fd, OutputFile>,
     /// As of the last change to `files`.
     version: Option<Version>,
     /// The `struct stat` of the file that was just opened, until a write is deferred.
@@ -97,9 +97,13 @@ impl Outputs {
             return Ok(());
         }
         self.clear();
-        if std::mem::take(&mut self.has_deferred) {
-            current.observe_outside()?;
-            current.collect_signals()?;
+        if std::mem::take(&mut self.has_deferred) || current.deputy().has_writes() {
+            current.invalidate_caches();
+            // An open now needs a request, which follows the queue.
+            if call.as_open().is_none() || may_open_interface(call) || !may_skip_wait(current) {
+                current.flush_all()?;
+                current.collect_signals()?;
+            }
         }
         Ok(())
     }
@@ -159,7 +163,7 @@ impl Outputs {
                 match target {
                     Some(target) if file.offset == Some(target) => Some(target as i64),
                     Some(target) => self
-                        .defer(current, FileStep::seek(fd.0, target), &[])?
+                        .defer(current, fd, Output::Seek(target))?
                         .then_some(target as i64),
                     None => None,
                 }
@@ -182,13 +186,17 @@ impl Outputs {
             return Ok(None);
         }
         if flags & (LOGGED | COUNTED) != LOGGED && self.has(fd) {
-            if call.nr == abi::SYS_CLOSE && current.deputy().has_unsent_writes_to(fd) {
-                return current.deputy().close_after_writes(fd).map(Some);
+            if call.nr == abi::SYS_CLOSE && current.deputy().queue().outputs().contains(&fd) {
+                return close(current, fd).map(|()| Some(0));
             }
             if let Some(data) = data_of(current, call, forward) {
-                let offset = (call.nr == abi::SYS_PWRITE64).then_some(call.args[3]);
-                let step = FileStep::write(fd.0, data.len() as u64, offset, flags & COUNTED != 0);
-                if self.defer(current, step, &data)? {
+                let write = Write {
+                    data: &data,
+                    offset: (call.nr == abi::SYS_PWRITE64).then_some(call.args[3]),
+                    counted_by: (flags & COUNTED != 0).then(|| current.deputy().base),
+                    may_merge: self.files[&fd].offset.is_some(),
+                };
+                if self.defer(current, fd, Output::Write(write))? {
                     current.load().count_bytes(data.len());
                     self.deferred_id = Some(call.id());
                     return Ok(Some(data.len() as i64));
@@ -223,43 +231,41 @@ impl Outputs {
             && !current.rolls_back_to_departure()
     }
 
-    /// Returns false if the step must wait for its result.
-    fn defer(&mut self, current: &mut Current, step: FileStep, data: &[u8]) -> io::Result<bool> {
-        let (fd, len) = (Fd(step.fd), data.len() + STEP_OVERHEAD);
-        if len > MAX_BATCH || !self.may_defer(current, &step) {
+    /// Returns false if the syscall must wait for its result.
+    fn defer(&mut self, current: &mut Current, fd: Fd, output: Output) -> io::Result<bool> {
+        let (len, start) = match output {
+            Output::Write(it) => (WRITE_OVERHEAD + it.data.len(), it.offset.unwrap_or(0)),
+            Output::Seek(target) => (WRITE_OVERHEAD, target),
+            Output::Close => (WRITE_OVERHEAD, 0),
+        };
+        if len >= MAX_BATCH || !self.may_defer(current, fd, start) {
             return Ok(false);
         }
         let mut area = None;
-        if current.deputy().unsent_len() + len > MAX_INLINE {
-            area = forward::extend_staging(current, MAX_BATCH as u64)?;
+        if current.deputy().queue().size() + len > MAX_INLINE {
+            area = forward::extend_staging(current, AREA as u64)?;
             let capacity = area.map_or(MAX_INLINE, |_| MAX_BATCH);
-            if current.deputy().unsent_len() + len > capacity {
+            let fits = |current: &mut Current| current.deputy().queue().size() + len <= capacity;
+            if !fits(current) {
                 current.deputy().send_writes()?;
             }
-            if len > capacity || !self.may_defer(current, &step) {
+            if !fits(current) || !self.may_defer(current, fd, start) {
                 return Ok(false);
             }
         }
         let file = self.files.get_mut(&fd).expect("it may be deferred");
-        let may_merge = file.offset.is_some();
-        file.offset = file.offset.map(|offset| match step.nr {
-            FileStep::SEEK => step.offset,
-            FileStep::WRITE => offset + step.len,
+        file.offset = file.offset.map(|offset| match output {
+            Output::Seek(target) => target,
+            Output::Write(it) if it.offset.is_none() => offset + it.data.len() as u64,
             _ => offset,
         });
         (self.status, self.has_deferred) = (None, true);
         let flags = current.program_flag();
-        current.deputy().write_later(&Deferred {
-            step,
-            data,
-            may_merge,
-            flags,
-            area,
-        })?;
+        current.deputy().output_later((fd, output), flags, area)?;
         Ok(true)
     }
 
-    fn may_defer(&mut self, current: &mut Current, step: &FileStep) -> bool {
+    fn may_defer(&mut self, current: &mut Current, fd: Fd, offset: u64) -> bool {
         if let Some((states, at)) = current.deputy().take_file_states() {
             for state in states {
                 if let Some(file) = self.files.get_mut(&Fd::from_arg(state.fd)) {
@@ -268,11 +274,10 @@ impl Outputs {
                 }
             }
         }
-        let fd = Fd(step.fd);
         self.files.get(&fd).is_some_and(|file| {
             // On a slow link, the next state takes longer.
             let is_fresh = |at| Instant::now() < at || current.deputy().is_writing_to(fd);
-            step.offset <= file.size.max(MAX_OFFSET) && file.expires.is_some_and(is_fresh)
+            offset <= file.size.max(MAX_OFFSET) && file.expires.is_some_and(is_fresh)
         })
     }
 
@@ -321,7 +326,7 @@ impl Outputs {
         for other in self.files.values_mut().filter(|it| it.inode == inode) {
             (other.offset, is_exclusive) = (None, false);
         }
-        let file = Output {
+        let file = OutputFile {
             inode,
             size: stat.size,
             offset: u64::try_from(state.offset).ok().filter(|_| is_exclusive),
@@ -329,6 +334,23 @@ impl Outputs {
         };
         self.files.insert(fd, file);
     }
+}
+
+/// Closes a file behind its last writes. That cannot fail on a filesystem on which they are deferred.
+fn close(current: &mut Current, fd: Fd) -> io::Result<()> {
+    let (flags, must_wait) = (current.program_flag(), !may_skip_wait(current));
+    let deputy = current.deputy();
+    deputy.requests += 1;
+    deputy.output_later((fd, Output::Close), flags, None)?;
+    match must_wait {
+        true => deputy.finish_writes(),
+        false => Ok(()),
+    }
+}
+
+/// Whether only the program's next request can show if its writes have been made.
+fn may_skip_wait(current: &Current) -> bool {
+    current.may_defer() && !current.can_roll_back() && !current.control().has_watched_copies()
 }
 
 fn expiry(state: &FileState, at: Instant) -> Option<Instant> {

@@ -106,7 +106,7 @@ fn is_settled(thread: &Thread) -> bool {
             !matches!(sent.call.nr, abi::SYS_RECVMSG | abi::SYS_RECVMMSG)
                 && sent.sent_at.elapsed() >= SETTLE_TIME
         }
-        None => thread.has_idle_deputy() && !thread.deputy().has_deferred_mapping(),
+        None => thread.has_idle_deputy() && !thread.deputy().queue().has(abi::SYS_MMAP),
     }
 }
 

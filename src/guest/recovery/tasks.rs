@@ -235,7 +235,7 @@ impl Protection {
     ) -> io::Result<Option<i64>> {
         let (step, requests) = (Step::of(call), current.deputy().requests);
         if self.tasks.creator.take_if(|it| *it == call.tid()).is_some() {
-            current.deputy().notify_before_writes(AFTER_CREATION)?;
+            current.deputy().notify_warden(AFTER_CREATION, 0, &[])?;
         }
         match step {
             Some(step) => {

@@ -2,28 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::time::Instant;
 
 use super::Deputy;
-use super::later::Left;
 use crate::image::format::calls::{Calls, Question, Reply, words};
 use crate::sys::abi;
-use crate::sys::stub::stage::request::Operation;
 use crate::wire::channel::{self, LISTED_LEN, Request};
 
 /// Bytes of a [`Reply`]'s words.
 const WORDS: usize = 32;
 /// Where in an entry of the list the result stands: behind the number and six arguments.
 const RESULT: usize = 7 * 8;
-
-/// With what a request that has a call may have in its flags, so that it can have a list as well.
-const PLAIN: u64 = channel::PROGRAM
-    | channel::ABORTABLE
-    | channel::OUT_BY_RESULT
-    | channel::HEARD
-    | 0xffff << channel::HEARD_SHIFT;
-/// Longer input may leave no room for the list.
-const SHORT: usize = 256 << 10;
 
 /// An argument of a call.
 #[derive(Clone, Copy, Debug)]
@@ -49,14 +37,6 @@ fn room(line: &ListedCall<'_>) -> usize {
         _ => 0,
     };
     line.1.iter().map(room).sum()
-}
-
-fn line_of(left: &Left) -> ListedCall<'_> {
-    let mut given = left.args.map(Given::Word);
-    if let Some((at, input)) = &left.input {
-        given[*at] = Given::Text(input);
-    }
-    (left.nr, given)
 }
 
 /// By the number of each call that opens something: which others want that, and as which argument.
@@ -128,172 +108,6 @@ fn encode(lines: &[ListedCall<'_>], place: u64) -> (Vec<u8>, usize) {
 }
 
 impl Deputy {
-    /// Has it make a call some time, before any other one.
-    ///
-    /// # Errors
-    ///
-    /// Those of the channel.
-    pub fn call_later(&mut self, nr: u64, args: [u64; 6]) -> io::Result<()> {
-        let has_room = self.later.add(Left::plain(nr, args));
-        self.make_room(has_room)
-    }
-
-    /// The same for a call of the program's that others may be waiting for. It counts as a request: what home has told before may hold no longer.
-    ///
-    /// # Errors
-    ///
-    /// Those of the channel.
-    pub fn call_soon(&mut self, nr: u64, args: [u64; 6]) -> io::Result<()> {
-        self.requests += 1;
-        let has_room = self.later.add_soon(Left::plain(nr, args));
-        self.make_room(has_room)
-    }
-
-    /// The same for one that changes nothing that home has told, and whose argument `at` points to `input`.
-    ///
-    /// # Errors
-    ///
-    /// Those of the channel.
-    pub fn call_soon_with(
-        &mut self,
-        nr: u64,
-        args: [u64; 6],
-        at: usize,
-        input: Vec<u8>,
-    ) -> io::Result<()> {
-        let input = Some((at, input));
-        let has_room = self.later.add_soon(Left { nr, args, input });
-        self.make_room(has_room)
-    }
-
-    /// Defers a read of a file's first byte, which updates its access time.
-    pub(crate) fn read_later(&mut self, fd: u64) -> io::Result<()> {
-        let has_room = self.later.add(Left {
-            nr: abi::SYS_PREAD64,
-            args: [fd, 0, 1, 0, 0, 0],
-            input: Some((1, vec![0])),
-        });
-        self.make_room(has_room)
-    }
-
-    /// Defers an open of the first of `paths` that works. `fds` are the two lowest free numbers.
-    pub(crate) fn open_later(
-        &mut self,
-        paths: [Vec<u8>; 2],
-        flags: u64,
-        fds: [u64; 2],
-    ) -> io::Result<()> {
-        let has_room = self.later.open(paths, flags, fds);
-        self.make_room(has_room)
-    }
-
-    /// Withdraws such an open instead of closing `fd`. Returns false if that is impossible.
-    pub(crate) fn cancel_open(&mut self, fd: u64) -> bool {
-        self.later.cancel_open(fd)
-    }
-
-    /// Takes the deferred syscalls, as a list at the address `place`.
-    pub(super) fn take_deferred(&mut self, place: u64) -> Vec<u8> {
-        let left = self.later.take();
-        encode(&Vec::from_iter(left.iter().map(line_of)), place).0
-    }
-
-    /// Keeps the next spare fds and [`Deputy::call_later`] syscalls until `time` or the next request.
-    pub(crate) fn hold_deferred(&mut self, time: Instant) {
-        self.later.held_until = Some(time);
-    }
-
-    pub(crate) fn has_deferred_mapping(&self) -> bool {
-        self.later.has_mapping()
-    }
-
-    /// Withdraws the last deferred `lseek` of `fd`. Returns false if there is none.
-    pub(crate) fn cancel_seek(&mut self, fd: u64) -> bool {
-        self.later.cancel_seek(fd)
-    }
-
-    fn make_room(&mut self, has_room: bool) -> io::Result<()> {
-        match has_room {
-            true => Ok(()),
-            false => self.make_later(),
-        }
-    }
-
-    /// Has it close a descriptor some time, before any other call.
-    ///
-    /// # Errors
-    ///
-    /// Those of the channel.
-    pub fn close_later(&mut self, fd: u64) -> io::Result<()> {
-        let has_room = self.later.close(fd);
-        self.make_room(has_room)
-    }
-
-    /// Home has opened these, of which the program does not know: it closes them behind its next calls.
-    pub fn spare(&mut self, fds: Vec<i32>) {
-        self.later.spare(fds);
-    }
-
-    /// Whether a descriptor is one of them still.
-    pub fn has_spare(&self, fd: i32) -> bool {
-        self.later.has_spare(fd)
-    }
-
-    /// The program has what is behind one of them by this number.
-    pub fn give(&mut self, spare: i32, number: i32, flags: u64) {
-        self.later.give(spare, number, flags & abi::O_CLOEXEC);
-    }
-
-    /// When calls are to be made at last that were left for later.
-    pub fn later_due(&self) -> Option<Instant> {
-        match self.has_writes() {
-            true => self.writes_due(),
-            false => self.later.due(),
-        }
-    }
-
-    /// Has it make them now. The program cannot learn anything by them: what it has been told before still holds.
-    ///
-    /// # Errors
-    ///
-    /// Those of the channel.
-    pub fn make_later(&mut self) -> io::Result<()> {
-        self.finish_writes()?;
-        if self.later.is_empty() {
-            return Ok(());
-        }
-        let requests = self.requests;
-        self.list(&[])?;
-        self.requests = requests;
-        Ok(())
-    }
-
-    /// This request with the calls that were left for later before its own, if it can have a list, and what follows its input.
-    pub(super) fn with_later(
-        &mut self,
-        request: &Request,
-        input: &[u8],
-    ) -> Option<(Request, Vec<u8>)> {
-        let is_plain = request.flags & !PLAIN & ((1 << channel::UNIT_SHIFT) - 1) == 0;
-        let flag = match Operation::takes_list(request.nr) {
-            true => 0,
-            false => is_plain.then_some(channel::LIST)?,
-        };
-        if request.in_ptr != 0 || request.mask != 0 || input.len() > SHORT {
-            return None;
-        }
-        let mut all = vec![0; input.len().next_multiple_of(8) - input.len()];
-        let mask = self.base + channel::INLINE_IN + (input.len() + all.len()) as u64;
-        all.extend(self.take_deferred(mask));
-        let joined = Request {
-            flags: request.flags | flag,
-            in_len: (input.len() + all.len()) as u64,
-            mask,
-            ..request.clone()
-        };
-        Some((joined, all))
-    }
-
     /// Has it make these calls.
     ///
     /// # Errors
@@ -304,8 +118,10 @@ impl Deputy {
     }
 
     fn list_with(&mut self, flags: u64, lines: &[ListedCall<'_>]) -> io::Result<Vec<Done>> {
-        let left = self.later.take();
-        let mut all: Vec<ListedCall<'_>> = left.iter().map(line_of).collect();
+        self.finish_writes()?;
+        let mut queue = std::mem::take(&mut self.queue);
+        queue.close_spares();
+        let mut all = Vec::from_iter(queue.calls());
         let before = all.len();
         all.extend_from_slice(lines);
         let lines = &all[..];
@@ -336,8 +152,9 @@ impl Deputy {
     ///
     /// Those of the channel; `Unsupported` where a process may not write its own memory by a call. Then what was opened is closed.
     pub fn list_by_opened(&mut self, pid: i32, lines: &[ListedCall<'_>]) -> io::Result<Vec<Done>> {
+        self.finish_writes()?;
         // Others may come before all of them.
-        let place = self.base + channel::INLINE_IN + (self.later.len() * LISTED_LEN) as u64;
+        let place = self.base + channel::INLINE_IN + (self.queue.len() * LISTED_LEN) as u64;
         let wants = wants(lines);
         // Behind each that opens something comes one more call.
         let at = |line: usize| line + wants.range(..line).count();

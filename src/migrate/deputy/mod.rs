@@ -4,20 +4,20 @@ pub(crate) mod access;
 pub(crate) mod answers;
 mod asks;
 mod backlog;
+pub(crate) mod deferred;
 pub(super) mod hand_over;
 pub(crate) mod ipc;
 pub(crate) mod journal;
-mod later;
 pub mod listed;
 pub(crate) mod mirror;
 pub mod pages;
+pub(crate) mod queue;
 pub(crate) mod script;
 mod signals;
 pub(crate) mod sockets;
 #[cfg(test)]
 mod tests;
 pub(crate) mod ticket;
-pub(crate) mod writes;
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
@@ -28,8 +28,8 @@ use std::time::Duration;
 
 use crate::image::format::calls::{Calls, Question, Reply};
 use crate::migrate::deputy::answers::Answers;
-use crate::migrate::deputy::later::Later;
-use crate::migrate::deputy::writes::Writes;
+use crate::migrate::deputy::deferred::Writes;
+use crate::migrate::deputy::queue::Queue;
 use crate::sys::poll::{self, Interest, Source};
 use crate::sys::socket::{self, wait_readable};
 use crate::sys::{abi, connections, ktls, watchdog};
@@ -92,8 +92,7 @@ pub struct Deputy {
     answers: Arc<Mutex<Answers>>,
     /// Most bytes that the answer under way carries.
     expected: usize,
-    later: Later,
-    /// These precede `later`.
+    queue: Queue,
     writes: Writes,
     /// Nobody waits any more for the answer that is under way.
     is_unheeded: bool,
@@ -123,7 +122,7 @@ impl Deputy {
             heard: 0,
             answers: Arc::default(),
             expected: 0,
-            later: Later::default(),
+            queue: Queue::default(),
             writes: Writes::default(),
             is_unheeded: false,
             meanwhile: None,
@@ -216,22 +215,6 @@ impl Deputy {
         self.received().reuse(out);
     }
 
-    /// Sends a request with its input. One request may be under way at a time.
-    pub fn send(&mut self, request: &Request, input: &[u8]) -> io::Result<()> {
-        if self.was_unheeded() {
-            self.answer()?;
-        }
-        self.finish_writes()?;
-        self.writes.notice = None;
-        if !self.later.is_empty() {
-            if let Some((request, list)) = self.with_later(request, input) {
-                return self.send_now(&request, input, &list);
-            }
-            self.make_later()?;
-        }
-        self.send_now(request, input, &[])
-    }
-
     fn send_now(&mut self, request: &Request, input: &[u8], list: &[u8]) -> io::Result<()> {
         debug_assert_eq!(request.in_len as usize, input.len() + list.len());
         log::trace!(
@@ -245,7 +228,12 @@ impl Deputy {
         if self.expected > LONG_ANSWER && self.meanwhile.is_some() {
             backlog::register(&self.stream, &self.answers);
         }
-        let header = request.encode();
+        let flags = request.flags | self.writes.take_flags();
+        let header = Request {
+            flags,
+            ..request.clone()
+        }
+        .encode();
         if input.len() <= SHORT_INPUT && list.is_empty() {
             let mut bytes = [0; REQUEST_LEN + SHORT_INPUT];
             bytes[..REQUEST_LEN].copy_from_slice(&header);
@@ -298,6 +286,7 @@ impl Deputy {
             log::trace!("reply of {} bytes", out.len());
             self.heard = answer.signals;
             let value = answer.value;
+            self.confirm_writes(value)?;
             return Ok(StubFrame::Reply { value, out });
         }
         self.heard = self.heard.wrapping_add(1);
@@ -325,7 +314,7 @@ impl Deputy {
 
     /// As [`Deputy::rpc`] of an attended deputy, for an owner who cannot wait. `None`: the answer does not come soon, or something else would have to be waited for.
     pub fn rpc_briefly(&mut self, request: &Request, input: &[u8]) -> io::Result<Option<i64>> {
-        if self.is_unheeded || !self.later.is_empty() || self.has_writes() {
+        if self.is_unheeded || !self.queue.is_empty() || self.has_writes() {
             return Ok(None);
         }
         self.send_now(request, input, &[])?;

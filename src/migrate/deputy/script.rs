@@ -250,7 +250,7 @@ impl Deputy {
         }
         let in_ptr = area.as_ref().map_or(0, |area| area.start);
         let buffer = area.unwrap_or(self.base + channel::INLINE_IN..self.base + channel::PARKING);
-        let mut input = self.take_deferred(buffer.start);
+        let mut input = self.take_deferred(buffer.start)?;
         let request = Request {
             in_ptr,
             ..script.encode(&buffer, &mut input)

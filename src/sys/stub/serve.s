@@ -225,6 +225,11 @@ mos_stub_plain_end:
     jnz 5f
     mov rbp, [rbx + 104]
 5:  call .Lstub_make_calls
+    test rax, rax
+    jz 6f
+/* A write has failed. That is the whole answer. */
+    xor r14d, r14d
+    jmp .Lstub_answer
 6:  test r12d, {put_back}
     jz 7f
     call .Lstub_put_back

@@ -1,9 +1,11 @@
 //! Performs deferred writes, and reports the state of their files.
 
-use super::file_format::{FileState, FileStep, StepsDone};
+use super::file_format::FileState;
+use super::list::RECORD_HEADER;
 use super::machine::syscall;
 
 const SYS_FSTAT: u64 = 5;
+const SYS_LSEEK: u64 = 8;
 const SYS_FCNTL: u64 = 72;
 const SYS_GETRLIMIT: u64 = 97;
 const SYS_FSTATFS: u64 = 138;
@@ -23,39 +25,34 @@ const EINVAL: i64 = 22;
 const ENOSPC: i64 = 28;
 const ENOSYS: i64 = 38;
 
-/// Performs the steps until one fails. Writes take their bytes from `data`, and `count` is told of those
-/// that a recovery has to remove.
-pub fn run(steps: &[FileStep], mut data: u64, count: impl Fn(i64)) -> StepsDone {
-    for (index, step) in steps.iter().enumerate() {
-        let (mut left, mut offset) = (step.len, step.offset);
-        loop {
-            let fd = step.fd as u64;
-            let args = match step.nr {
-                FileStep::SEEK => [fd, offset, 0, 0, 0, 0],
-                _ => [fd, data, left, offset, 0, 0],
-            };
-            // SAFETY: none of these syscalls writes memory.
-            let errno = match unsafe { syscall(step.nr.into(), args) } {
-                0.. if left == 0 => break,
-                0 => ENOSPC,
-                written @ 1.. => {
-                    if step.is_counted != 0 {
-                        count(written);
-                    }
-                    let written = written as u64;
-                    (data, left, offset) = (data + written, left - written, offset + written);
-                    match left {
-                        0 => break,
-                        _ => continue,
-                    }
-                }
-                error if error == -EINTR && left > 0 => continue,
-                error => -error,
-            };
-            return StepsDone::new(index, errno);
+/// Performs a [required](super::list::REQUIRED) `write` or `pwrite64`, and tells `count` of each part.
+/// Returns 0 or `-errno`.
+///
+/// # Safety
+///
+/// The buffer must hold records with that much data.
+pub unsafe fn write_records(nr: u64, args: [u64; 6], count: impl Fn(i64)) -> i64 {
+    let [fd, mut data, len, mut offset, ..] = args;
+    let (end, mut left) = (offset + len, 0);
+    while offset < end {
+        if left == 0 {
+            // SAFETY: see above.
+            left = unsafe { (data as *const u32).read_unaligned() }.into();
+            data += RECORD_HEADER as u64;
+        }
+        // SAFETY: it writes no memory.
+        match unsafe { syscall(nr, [fd, data, left, offset, 0, 0]) } {
+            0 => return -ENOSPC,
+            written @ 1.. => {
+                count(written);
+                let written = written as u64;
+                (data, left, offset) = (data + written, left - written, offset + written);
+            }
+            error if error == -EINTR => {}
+            error => return error,
         }
     }
-    StepsDone::new(steps.len(), 0)
+    0
 }
 
 /// The type, owners, inode number and size in the layout of `struct stat`. Unlike fstat(2), this does not
@@ -118,7 +115,7 @@ pub fn describe(fd: u64, is_new: bool, state: &mut FileState) {
         return;
     }
     state.flags = call(SYS_FCNTL, F_GETFL, 0, 0);
-    state.offset = call(FileStep::SEEK.into(), 0, SEEK_CUR, 0);
+    state.offset = call(SYS_LSEEK, 0, SEEK_CUR, 0);
     call(SYS_FSTATFS, &raw mut state.statfs as u64, 0, 0);
     read_quotas(state, |command, id, to| {
         call(SYS_QUOTACTL_FD, command, id, to)

@@ -11,6 +11,7 @@ pub(crate) mod file_format;
 #[cfg(any(stage, test))]
 pub(super) mod files;
 pub(crate) mod journal;
+pub(crate) mod list;
 pub(crate) mod lz77;
 #[cfg(any(stage, test))]
 mod machine;

@@ -54,15 +54,8 @@ pub(crate) enum Operation {
     /// Performs the `count` [`Transfer`]s at `out_ptr` until one is incomplete. The reply has them,
     /// followed by what was read. Writes take their bytes from `data`.
     Queue { count: u64, data: u64 },
-    /// Performs `count` `FileStep`s for the stub at `base`, and answers with a `StepsDone`. The steps
-    /// are followed by the fds of `files` files, whose `FileState`s it stores at `out_ptr`.
-    Write {
-        base: u64,
-        data: u64,
-        steps: u64,
-        count: u64,
-        files: u64,
-    },
+    /// Stores the `FileState`s of `count` fds at `out_ptr`, and answers with 1. Each fd is a `u64`.
+    FileStates { fds: u64, count: u64 },
     /// Runs the list at `mask`, if any, and makes an abortable syscall. If that succeeds, the reply has
     /// the `FileState` of the fd that it has opened or used.
     Describe { nr: u64, args: [u64; 4] },
@@ -76,8 +69,9 @@ const APPEND: (u64, u64) = (0, 16 << 32);
 const SCATTER: (u64, u64) = (0, 1 << 32);
 const QUEUE: (u64, u64) = (0, 2 << 32);
 const COMPRESSED_SCRIPT: (u64, u64) = (0, 3 << 32);
-const WRITE: (u64, u64) = (0, 4 << 32);
+// Hosts up to a55edf00 ask for 4 << 32, and defer no writes without it.
 const DESCRIBE: (u64, u64) = (0, 5 << 32);
+const FILE_STATES: (u64, u64) = (0, 6 << 32);
 
 impl Operation {
     /// Whether the operation with this `nr` runs the list at `mask` itself.
@@ -122,13 +116,7 @@ impl Operation {
                 list,
             } => (COMPRESSED_SCRIPT, [first, key, limit, list, 0, 0], 0),
             Operation::Queue { count, data } => (QUEUE, [count, data, 0, 0, 0, 0], 0),
-            Operation::Write {
-                base,
-                data,
-                steps,
-                count,
-                files,
-            } => (WRITE, [base, data, steps, count, files, 0], 0),
+            Operation::FileStates { fds, count } => (FILE_STATES, [fds, count, 0, 0, 0, 0], 0),
             Operation::Describe {
                 nr,
                 args: [a, b, c, d],
@@ -179,13 +167,7 @@ impl Operation {
                     list,
                 },
                 (QUEUE, [count, data, ..]) => Operation::Queue { count, data },
-                (WRITE, [base, data, steps, count, files, _]) => Operation::Write {
-                    base,
-                    data,
-                    steps,
-                    count,
-                    files,
-                },
+                (FILE_STATES, [fds, count, ..]) => Operation::FileStates { fds, count },
                 (DESCRIBE, [nr, a, b, c, d, _]) => Operation::Describe {
                     nr,
                     args: [a, b, c, d],

@@ -3,19 +3,23 @@
 use core::slice;
 
 use super::super::layout::LISTED_LEN;
-use super::file_format::{FileState, FileStep};
+use super::file_format::FileState;
 use super::journal::COUNTED;
+use super::list::{END, Failure, REQUIRED, RETRIED};
 use super::machine::{Fault, Machine, syscall};
 use super::recovery::Base;
 use super::request::{ACCESS_DONE, Extent, Header, Operation, Transfer, WordUpdate};
 use super::{files, lz77, queue, script};
 
+const SYS_WRITE: u64 = 1;
 const SYS_OPEN: u64 = 2;
 const SYS_RT_SIGPROCMASK: u64 = 14;
+const SYS_PWRITE64: u64 = 18;
 const SYS_OPENAT: u64 = 257;
 const SIG_SETMASK: u64 = 2;
 const SIGBUS: u64 = 7;
 const SIGSEGV: u64 = 11;
+const EINTR: i64 = 4;
 const EFAULT: i64 = 14;
 
 #[repr(C)]
@@ -32,19 +36,38 @@ pub struct ListEntry {
     result: i64,
 }
 
-/// Makes the syscalls of a list. One may write the arguments of a later one.
+/// Makes the syscalls of a list. One may write the arguments of a later one. Returns 0 or a [`Failure`].
 ///
 /// # Safety
 ///
-/// The list must be writable and end with the number -1.
-pub unsafe fn run_list(mut entry: *mut ListEntry) {
+/// The list must be writable and well formed.
+pub unsafe extern "C" fn run_list(mut entry: *mut ListEntry) -> i64 {
     // SAFETY: see above; nothing is borrowed.
     unsafe {
-        while (*entry).nr != u64::MAX {
-            (*entry).result = syscall((*entry).nr, (*entry).args);
-            entry = entry.byte_add(LISTED_LEN);
+        while (*entry).nr != END {
+            let (flags, args) = ((*entry).nr, (*entry).args);
+            let count = |written| {
+                if args[4] != 0 {
+                    Base::new(args[4]).save_reply(written, 0, 0, COUNTED);
+                }
+            };
+            let result = match flags & !(RETRIED | REQUIRED) {
+                nr @ (SYS_WRITE | SYS_PWRITE64) if flags & REQUIRED != 0 => {
+                    files::write_records(nr, args, count)
+                }
+                nr => syscall(nr, args),
+            };
+            if result < 0 && flags & REQUIRED != 0 {
+                let (fd, errno) = (args[0] as i32, -result as u16);
+                return Failure { fd, errno }.encode();
+            }
+            if result != -EINTR || flags & RETRIED == 0 {
+                (*entry).result = result;
+                entry = entry.byte_add(LISTED_LEN);
+            }
         }
     }
+    0
 }
 
 /// # Safety
@@ -99,7 +122,9 @@ pub unsafe fn serve(machine: &impl Machine, header: &Header) -> Answer {
                 let input =
                     slice::from_raw_parts(header.in_ptr as *const u8, header.in_len as usize);
                 lz77::decompress(input, list as *mut u8);
-                run_list(list as *mut ListEntry);
+                if let value @ ..0 = run_list(list as *mut ListEntry) {
+                    return Answer { value, len: 0 };
+                }
                 len = script::run(first, key, out, limit) - out;
             }
             len as i64
@@ -111,15 +136,13 @@ pub unsafe fn serve(machine: &impl Machine, header: &Header) -> Answer {
             len = queue::run(machine, transfers, data, out + len) - out;
             0
         }
-        Some(Operation::Write {
-            base,
-            data,
-            steps,
-            count,
-            files,
-        }) => {
-            // SAFETY: see above.
-            unsafe { write(base, data, (steps, count), (out, files)) }
+        Some(Operation::FileStates { fds, count }) => {
+            let (fds, states) = (fds as *const u64, out as *mut FileState);
+            for index in 0..count as usize {
+                // SAFETY: see above.
+                unsafe { files::describe(*fds.add(index), false, &mut *states.add(index)) };
+            }
+            1
         }
         Some(Operation::Describe { nr, args }) => {
             // SAFETY: see above.
@@ -129,32 +152,15 @@ pub unsafe fn serve(machine: &impl Machine, header: &Header) -> Answer {
     Answer { value, len }
 }
 
-/// Performs a batch, and stores the states of the files whose fds follow its steps.
-///
-/// # Safety
-///
-/// As for [`serve`].
-unsafe fn write(base: u64, data: u64, (steps, count): (u64, u64), (out, files): (u64, u64)) -> i64 {
-    // SAFETY: see above.
-    unsafe {
-        let steps = slice::from_raw_parts(steps as *const FileStep, count as usize);
-        let count = |written| Base::new(base).save_reply(written, 0, 0, COUNTED);
-        let (done, fds) = (files::run(steps, data, count), steps.as_ptr_range().end);
-        for index in 0..files as usize {
-            let state = &mut *(out as *mut FileState).add(index);
-            files::describe(*fds.cast::<u64>().add(index), false, state);
-        }
-        done.0
-    }
-}
-
 /// # Safety
 ///
 /// As for [`serve`].
 unsafe fn describe(machine: &impl Machine, header: &Header, nr: u64, args: [u64; 4]) -> Answer {
     if header.mask != 0 {
         // SAFETY: see above.
-        unsafe { run_list(header.mask as *mut ListEntry) };
+        if let value @ ..0 = unsafe { run_list(header.mask as *mut ListEntry) } {
+            return Answer { value, len: 0 };
+        }
     }
     let [a, b, c, d] = args;
     let value = machine.abortable(nr, [a, b, c, d, 0, 0]);

@@ -10,7 +10,7 @@ mod layout;
 mod stage;
 
 use stage::request::Header;
-use stage::{Answer, Fault, ListEntry, Machine};
+use stage::{Answer, Fault, Machine};
 
 // The entry points.
 core::arch::global_asm!(
@@ -25,7 +25,7 @@ core::arch::global_asm!(
     "jmp {await_mover}",
     ".popsection",
     serve = sym serve,
-    run_list = sym run_list,
+    run_list = sym stage::run_list,
     save_reply = sym stage::Base::save_reply,
     await_mover = sym stage::Base::await_mover,
     save_entry = const layout::STAGE_SAVE - layout::STAGE,
@@ -114,9 +114,4 @@ unsafe extern "C" fn serve(
     };
     // SAFETY: the request comes from the deputy's owner.
     unsafe { stage::serve(&stub, header) }
-}
-
-unsafe extern "C" fn run_list(list: *mut ListEntry) {
-    // SAFETY: the list comes from the deputy's owner.
-    unsafe { stage::run_list(list) }
 }

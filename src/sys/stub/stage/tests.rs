@@ -6,7 +6,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
-use super::file_format::{FileState, FileStep};
+use super::file_format::FileState;
+use super::list::{END, Failure, REQUIRED};
 use super::machine::{Fault, Machine, syscall};
 use super::request::{ACCESS_DONE, Header, Operation, Status, Transfer, WordUpdate};
 use super::serve::{run_list, serve};
@@ -260,22 +261,34 @@ fn a_list_continues_after_an_error() {
 }
 
 #[test]
-fn no_step_follows_a_failed_one() {
+fn nothing_follows_a_required_syscall_that_fails() {
     let (mut reader, writer) = std::io::pipe().unwrap();
     let (fd, counted) = (writer.as_raw_fd(), Cell::new(0));
-    let steps = [
-        FileStep::write(fd, 4, None, false),
-        FileStep::write(fd, 2, None, true),
-        FileStep::seek(fd, 1),
-        FileStep::write(fd, 3, None, true),
+    let args = [
+        fd as u64,
+        b"\x02\0\0\0ab\x01\0\0\0c".as_ptr() as u64,
+        3,
+        0,
+        0,
+        0,
     ];
-    let count = |written| counted.set(counted.get() + written);
-    let done = files::run(&steps, MESSAGE.as_ptr() as u64, count);
-    assert_eq!((done.parts(), counted.get()), ((2, libc::ESPIPE.into()), 2));
+    let [write, seek] = [libc::SYS_write, libc::SYS_lseek].map(|nr| nr as u64);
+    let mut list = [write, seek, write, END].map(|nr| {
+        let mut entry = [nr | REQUIRED; LISTED_LEN / 8];
+        entry[1..7].copy_from_slice(&args);
+        entry
+    });
+    // SAFETY: the list has an end, and the buffer two records.
+    let value = unsafe {
+        files::write_records(write, args, |len| counted.set(10 * counted.get() + len));
+        run_list(list.as_mut_ptr().cast())
+    };
+    let failure = Failure::decode(value).map(|it| (it.fd, i32::from(it.errno)));
+    assert_eq!((failure, counted.get()), (Some((fd, libc::ESPIPE)), 21));
     drop(writer);
     let mut written = Vec::new();
     reader.read_to_end(&mut written).unwrap();
-    assert_eq!(written, MESSAGE[..6]);
+    assert_eq!(written, b"abcabc");
 }
 
 #[test]

@@ -40,6 +40,8 @@ impl Validity {
         session: &mut Session,
         wanted: &[u8],
     ) -> io::Result<io::Result<Validity>> {
+        // The service must see them.
+        current.deputy().finish_writes()?;
         if let Err(error) = session.send(current.thread().home_tid().0, wanted) {
             return Ok(Err(error));
         }
