@@ -229,7 +229,9 @@ fn workers_protects_a_process_that_has_grown() {
 fn workers_gives_up_frequent_points_visibly() {
     script(
         r#"
-        mosrun --workers -L -h --summary perl -e 'mkdir "ready"; until (-e "stop") { mkdir "effect"; rmdir "effect" }' 2>errors & p=$!
+        # On a busy machine, pauses can split the effects on files into bursts, which it survives.
+        mosrun --workers -L -h --summary perl -e 'pipe R, W; mkdir "ready";
+            until (-e "stop") { mkdir "effect"; rmdir "effect"; sysread R, $_, syswrite W, "x" if ++$n > 5000 }' 2>errors & p=$!
         is_shown() { mosps -w | grep "unprotected: .*too much time"; }
         until_ok test -e ready; move $p 2; until_ok is_shown; touch stop; wait $p || fail "status $?"
         until_ok grep "note: .*was unprotected: .*too much time" errors

@@ -4,6 +4,7 @@ It creates the directory `ready` before the first and `done` before the second, 
 """
 
 import hashlib
+import itertools
 import mmap
 import os
 import socket
@@ -44,6 +45,18 @@ def compiler():
         assert source.read().startswith('"""keep.py') and heap == text(40)
 
 
+def have_effects_until_calm():
+    """Ends the protection. On a busy machine, pauses can split the effects on files into bursts."""
+    reader, writer = os.pipe()
+    for count in itertools.count():
+        if os.path.exists("calm"):
+            return
+        os.mkdir("effect")
+        os.rmdir("effect")
+        if count > 1500:
+            os.read(reader, os.write(writer, b"x"))
+
+
 def whole():
     ours, theirs = socket.socketpair()
     if os.fork() == 0:
@@ -52,9 +65,7 @@ def whole():
         os._exit(0)
     theirs.send(b"part")
     leave()
-    while not os.path.exists("calm"):
-        os.mkdir("effect")
-        os.rmdir("effect")
+    have_effects_until_calm()
     os.mkdir("done")
     received = ours.recv(8, socket.MSG_WAITALL)
     assert received == b"partrest", received
@@ -66,9 +77,7 @@ def burst():
         reader = threading.Thread(target=lambda: lines.extend(fifo))
         reader.start()
         leave()
-        while not os.path.exists("calm"):
-            os.mkdir("effect")
-            os.rmdir("effect")
+        have_effects_until_calm()
         os.mkdir("done")
         assert os.read(0, 9) == b"go\n"
         reader.join()

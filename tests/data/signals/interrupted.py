@@ -1,6 +1,7 @@
 """interrupted.py CASE blocks in a syscall, and checks its result after mos has interrupted it."""
 
 import ctypes
+import itertools
 import os
 import signal
 import socket
@@ -64,13 +65,23 @@ def write_all():
     assert count == len(DATA), count
 
 
+def have_effects_until_calm():
+    """Ends the protection. On a busy machine, pauses can split the effects on files into bursts."""
+    reader, writer = os.pipe()
+    for count in itertools.count():
+        if os.path.exists("calm"):
+            return
+        os.mkdir("effect")
+        os.rmdir("effect")
+        if count > 1500:
+            os.read(reader, os.write(writer, b"x"))
+
+
 def read_then_write():
     # The pipe then fills in the middle of a request.
     first = os.write(1, DATA[:4096])
     os.mkdir("ready")
-    while not os.path.exists("calm"):
-        os.mkdir("effect")
-        os.rmdir("effect")
+    have_effects_until_calm()
     os.read(0, 1)
     count = first + os.write(1, DATA[first:])
     assert count == len(DATA), count
