@@ -48,6 +48,12 @@ pub fn of_descriptor(nr: u64, args: &[u64; 6], shown: Shown, around: Around) -> 
         }
         abi::SYS_FCNTL if second == abi::F_GETFD => Some(Foregone::Tells(shown.cloexec?.into())),
         abi::SYS_FCNTL if second == abi::F_SETFD => Some(Foregone::Gives(0)),
+        abi::SYS_IOCTL if shown.is_pipe && second == abi::TCGETS => {
+            Some(Foregone::Tells((-libc::ENOTTY).into()))
+        }
+        abi::SYS_LSEEK if shown.is_pipe && third == abi::SEEK_CUR => {
+            Some(Foregone::Tells((-libc::ESPIPE).into()))
+        }
         abi::SYS_LSEEK if shown.seeks && third == abi::SEEK_SET && second <= NEAR => {
             Some(Foregone::Gives(second as i64))
         }

@@ -35,6 +35,17 @@ fn a_small_file_is_read_with_one_request() {
         "#);
 }
 
+/// On a slow machine, the queue may be sent by itself, but these syscalls never are.
+#[test]
+fn known_results_on_pipes_need_no_request() {
+    run(r#"
+        mosrun -L -2 $(python) -Sc 'import os
+for _ in range(200): [os.fdopen(fd, "rb").close() for fd in os.pipe()]' || fail "status $?"
+        made=$(count '] request \(3\|8\|16\) ')
+        [ $(count '] request 293 ') = 200 -a $made -lt 100 ] || fail "$made closes, seeks and ioctls"
+        "#);
+}
+
 /// Each mode has at least 2,000 writes, or 1,400 syscalls on small files. On a slow machine, timeouts
 /// add up to one request for each 10 ms.
 fn needs_few_requests(options: &str, limits: &str) {
@@ -164,6 +175,26 @@ fn a_late_failure_ends_the_process_before_its_next_effect() {
         done
         [ "$result" = "137 out" ] || fail "$result"
         until_ok grep "deferred write has failed: No space left.*/out" errors
+        "#;
+    run(&format!("{SMALL_DISK}{LATE_FAILURE}{script}"));
+}
+
+/// The last write and the close are usually a part of the next open's request.
+#[test]
+fn no_file_is_created_after_a_late_failure() {
+    let script = r#"
+        create_files() {
+            mosrun -L -2 perl -MPOSIX -e 'for ($n = 1; ; $n++) {
+                $fd = POSIX::open($n, O_WRONLY | O_CREAT); POSIX::write($fd, "x", 1) or exit 3; POSIX::close($fd) }' 2>../errors & p=$!
+            until_ok test -e 100; kill -STOP $p; until_ok is_stopped; shrink 0; kill -CONT $p
+            wait $p; echo $? $(find . -empty | wc -l)
+        }
+        for attempt in $(seq 20); do
+            result=$(on_disk create_files)
+            [ "$result" = "3 1" ] || break
+        done
+        [ "$result" = "137 1" ] || fail "status and empty files: $result"
+        until_ok grep "deferred write has failed: No space left.*/disk/[0-9]" errors
         "#;
     run(&format!("{SMALL_DISK}{LATE_FAILURE}{script}"));
 }

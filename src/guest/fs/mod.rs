@@ -103,6 +103,10 @@ impl Files {
             if let Some(action) = finish_cached(current, served)? {
                 return Ok(Some(action));
             }
+            if call.nr == abi::SYS_CLOSE && current.may_defer() {
+                // The fd table must keep what determines its result.
+                return Ok(None);
+            }
         }
         self.bypass_cache(current, call).map(|()| None)
     }
