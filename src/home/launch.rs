@@ -11,12 +11,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::home::habits;
-use crate::home::interface::{INSIDE, PRIVATE, Settings};
+use crate::home::interface::{INSIDE, Settings};
 use crate::home::mover::start::no_way;
 use crate::home::private::{self, Directories};
-use crate::home::program::{
-    Announcement, BUILD_TOOLS, has_name, implies_survive, is_parent_of_workers,
-};
+use crate::home::program::{BUILD_TOOLS, has_name, implies_survive, is_parent_of_workers};
 use crate::home::program::{WORKERS, of_32_bits};
 use crate::home::{bound, filter, interception, mark, summary};
 use crate::sys::abi::EHOSTDOWN;
@@ -28,6 +26,7 @@ use crate::wire::control::{FromMosd, Starter, ToMosd};
 use crate::wire::cpu::Cpu;
 use crate::wire::cpu::needs::Limit;
 use crate::wire::frame::{read_frame, to_frame};
+use crate::wire::warden::{self, Announcement, Call};
 
 pub use crate::home::checkpoint::saved::options::Checkpoints;
 
@@ -358,7 +357,7 @@ fn say_if_long(answer: &impl AsRawFd, what: impl FnOnce() -> String) {
 fn inside(options: &Options) -> io::Result<()> {
     interception::check_inherited(options.intercept)?;
     for name in options.private.names() {
-        if !matches!(interface_tell(PRIVATE, name), Ok(1)) {
+        if !matches!(interface_tell(warden::IsPrivate::NAME, name), Ok(1)) {
             let why =
                 format!("cannot make {name} private: pass it with -X to the outermost mosrun");
             return Err(io::Error::other(why));
@@ -413,10 +412,12 @@ fn inside(options: &Options) -> io::Result<()> {
         if options.start == Location::Home {
             return Ok(());
         }
-        let number = node.map_or(0, u32::from);
-        let optional = options.start == Location::Best || options.force;
-        let name = if optional { "mosstartf" } else { "mosstart" };
-        interface_open(name, 1, i64::from(number)).map_err(not_started)?;
+        let node = node.unwrap_or(Ipv4Addr::UNSPECIFIED);
+        match options.start == Location::Best || options.force {
+            true => warden::TryStartOn(node).send(),
+            false => warden::StartOn(node).send(),
+        }
+        .map_err(not_started)?;
     }
     Ok(())
 }
@@ -433,7 +434,7 @@ fn has_workers(options: &Options) -> bool {
 
 fn announce_workers(options: &Options) {
     // It always fails.
-    let announce = |what: Announcement| drop(interface_open(Announcement::NAME, 1, what as i64));
+    let announce = |what| drop(warden::Announce(what).send());
     if has_workers(options) {
         announce(Announcement::Job);
     }

@@ -21,45 +21,6 @@ pub(crate) const CPUINFO: &str = "/proc/cpuinfo";
 /// The `argv[0]` with which this binary runs a [`Tool`].
 pub(crate) const TOOL_WRAPPER: &str = "mos-tool";
 
-/// What a process tells its warden about pools: the mode with which it opens [`Announcement::NAME`]
-/// in `/proc/self`. `applets/workers/sitecustomize.py` has the same numbers.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Announcement {
-    /// The job runs under `--workers`.
-    Job = 0,
-    /// Those of its children that are workers will say so.
-    Parent = 1,
-    /// It is a worker, and waits until it is placed.
-    Forked = 2,
-    Spawned = 3,
-    /// Its pool has no more tasks.
-    Finished = 4,
-    /// It serves workers, as a manager or fork server does, and stays at home.
-    Helper = 5,
-    /// The job is to survive the loss of nodes, as far as that is cheap.
-    Survive = 6,
-    /// It may be short-lived, and waits only if home is short of memory.
-    Child = 7,
-}
-
-impl Announcement {
-    pub(crate) const NAME: &str = "mospool";
-
-    pub(crate) fn of(value: u64) -> Option<Announcement> {
-        let all = [
-            Self::Job,
-            Self::Parent,
-            Self::Forked,
-            Self::Spawned,
-            Self::Finished,
-            Self::Helper,
-            Self::Survive,
-            Self::Child,
-        ];
-        all.into_iter().find(|it| *it as u64 == value)
-    }
-}
-
 /// This mosrun was given `--workers`, and has not just inherited the count.
 static PARENT_OF_WORKERS: AtomicBool = AtomicBool::new(false);
 

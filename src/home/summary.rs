@@ -9,11 +9,9 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::sys::launch::interface_tell;
+use crate::wire::warden::{BeginSummary, Call};
 
 pub(crate) const SYS_PTRACE: u64 = 101;
-/// What the Python hook opens in `/proc/self`, with the number of further finished tasks as the mode.
-/// It fails with `EEXIST`.
-pub(crate) const TASKS: &str = "mosfinished";
 
 /// What the warden prints on standard error.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,10 +84,8 @@ thread_local! {
 }
 
 impl Request {
-    /// The name in `/proc/self` that is opened with the address of the request's text.
-    pub(crate) const NAME: &str = "mossummary";
     pub(crate) const MAX_LEN: usize = 128 << 10;
-    /// The result of that. A warden that ignores [`Request::report`] returns 0.
+    /// The reply to [`BeginSummary`]. A warden that ignores [`Request::report`] returns 0.
     pub(crate) const ACCEPTED: i32 = 1;
 
     /// Applies to the next job that this process or a child launches.
@@ -113,7 +109,7 @@ impl Request {
 
     pub(super) fn send(self) -> io::Result<()> {
         let text = ron::to_string(&self).map_err(io::Error::other)?;
-        let result = interface_tell(Self::NAME, &text).and_then(|reply| {
+        let result = interface_tell(BeginSummary::NAME, &text).and_then(|reply| {
             let is_ignored = self.report.is_some() && reply != i64::from(Self::ACCEPTED);
             match is_ignored {
                 true => Err(io::ErrorKind::Unsupported.into()),

@@ -74,27 +74,12 @@ pub(crate) enum Copies {
 /// The start of a cause in [`FromHostExt::Lost`]. The file and the error follow.
 pub(crate) const WRITE_FAILED: &str = "a deferred write has failed";
 /// Set in the version of a mapped file that has [`Guard::Watch`] for good, because the kernel has no
-/// lease for it. A host that understands this also sets it in the fd of its request.
+/// lease for it. A host that understands this says so in its request.
 pub(crate) const WATCHED: i64 = 1 << 62;
 
 /// A cause in [`FromHostExt::Lost`] that the warden acts on.
 pub(crate) const OUT_OF_MEMORY: &str =
     "it was killed there, probably by the OOM killer (out of memory)";
-
-/// What the deputy of a `vfork` child opens to have its parent's leases expire. The result is whether
-/// any remain. The value is 1.
-pub(crate) const EXPIRE_PARENT: &str = "expireparent";
-
-/// What a deputy opens with `O_WRONLY | O_NONBLOCK` to learn whether the warden delays such opens of
-/// leased files. The result is then 0. Otherwise the job's filter lets the open fail.
-pub(crate) const DELAYS_WRITERS: &str = "delayswriters";
-
-/// What a deputy opens after `AWAY_TIME`, with the same arguments. The result is the peak resident size
-/// that those processes have had on remote nodes, in KiB.
-pub(crate) const PEAK_MEMORY: &str = "peakmemory";
-/// With `USED` and `LEGACY`, this argument of the syscall has such a size. An older warden ignores it,
-/// and an older host passes 0.
-pub(crate) const PEAK_ARGUMENT: usize = 4;
 
 /// From the warden to the host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -39,3 +39,4 @@ pub mod system_time;
 pub(crate) mod tasks;
 pub(crate) mod units;
 pub mod unreached;
+pub(crate) mod warden;

@@ -2,13 +2,6 @@
 
 use crate::sys::ids::Fd;
 
-/// The name that a deputy opens in `/proc/self`, with a packed [`Report`] as the mode. The result is
-/// the worker's channel if the warden regards its task as repeatable, and otherwise negative.
-pub(crate) const REPORT: &str = "mostask";
-/// Opened without waiting, around an open with `O_CREAT` by a worker whose effects do not matter. The first
-/// has the directory's fd as the mode, and the path follows its name's NUL.
-pub(crate) const BEFORE_CREATION: &str = "moscreates";
-pub(crate) const AFTER_CREATION: &str = "moscreated";
 /// A host passes these when it asks for its guest's mode of protection. The warden adds one to the result
 /// if the guest is a worker whose next task will be watched, or whose effects do not matter.
 pub(crate) const ROLES: i64 = AWAITS_NEXT_TASK | IS_EXEMPT;

@@ -27,9 +27,10 @@ use crate::sys::ids::Pid;
 use crate::sys::tcp_counters::TcpCounters;
 use crate::sys::tracked::CpuClock;
 use crate::syscall::fork::Fork;
-use crate::wire::ctl::{FromHost, LEGACY, LEGACY_BITS, USED};
+use crate::wire::ctl::FromHost;
 use crate::wire::ctl_ext::FromHostExt;
 use crate::wire::system_time::{Account, UNREPORTED};
+use crate::wire::warden;
 
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Exiting takes about this long, which does not justify connecting to the warden.
@@ -196,7 +197,7 @@ impl CpuAccount {
             let peak = self.peak.sample();
             current
                 .deputy()
-                .ask_warden_with_peak(USED, 0, self.reported_ns, peak)?;
+                .tell_warden(warden::ExitUsage(self.reported_ns, peak))?;
         }
         self.peak.mark_final();
         current.collect_signals()
@@ -250,8 +251,10 @@ impl CpuAccount {
             return Ok(());
         }
         if self.may_batch.get().is_none() {
-            let reply = current.deputy().ask_warden(LEGACY, 0, 0)?;
-            self.may_batch.get_or_init(|| reply == 0);
+            let reply = current
+                .deputy()
+                .call_warden(warden::ChildUsage(Pid(0), 0, 0))?;
+            self.may_batch.get_or_init(|| reply == Ok(false));
         }
         if self.may_batch.get() == Some(&true) {
             self.children.start_collecting();
@@ -261,10 +264,8 @@ impl CpuAccount {
 
     pub fn report_children(&mut self, current: &mut Current) -> io::Result<()> {
         for (child, Used { time, peak_kb }) in self.children.take() {
-            let value = child.arg() << LEGACY_BITS | time.total();
-            current
-                .deputy()
-                .ask_warden_with_peak(LEGACY, 0, value, peak_kb)?;
+            let usage = warden::ChildUsage(child, time.total(), peak_kb);
+            current.deputy().tell_warden(usage)?;
             let account = match child {
                 Pid(0) => Account::Children,
                 Pid(pid) => Account::Child(pid),

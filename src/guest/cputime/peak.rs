@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 use crate::guest::host::lock;
 use crate::guest::task::{Current, Task};
 use crate::sys::ids::Pid;
-use crate::wire::ctl::LEGACY;
-use crate::wire::ctl_ext::{FromHostExt, PEAK_MEMORY};
+use crate::wire::ctl_ext::FromHostExt;
+use crate::wire::warden::{self, Subject};
 
 /// The warden has long known of any older child.
 const MAX_CHILDREN: usize = 256;
@@ -100,7 +100,9 @@ impl Peak {
         });
         if let Some(size) = unreported {
             // The request needs a CPU time, and a nanosecond is below any resolution.
-            current.deputy().ask_warden_with_peak(LEGACY, 0, 1, size)?;
+            current
+                .deputy()
+                .tell_warden(warden::ChildUsage(Pid(0), 1, size))?;
             current.collect_signals()?;
         }
         Ok(unreported)
@@ -111,10 +113,10 @@ impl Peak {
         self.sample().max(self.earlier.unwrap_or(0))
     }
 
-    pub fn fetch_earlier(&mut self, current: &mut Current, query: u64) -> io::Result<()> {
+    pub fn fetch_earlier(&mut self, current: &mut Current) -> io::Result<()> {
         if self.earlier.is_none() {
             let pid = current.home_pid();
-            self.earlier = Some(ask(current, query, pid)?);
+            self.earlier = Some(ask(current, Subject::Process, pid)?);
         }
         Ok(())
     }
@@ -127,8 +129,8 @@ impl Drop for Peak {
     }
 }
 
-/// `query` is one of `AWAY_TIME`. Without a warden, or with an older one, the result is 0.
-pub fn ask(current: &mut Current, query: u64, pid: Pid) -> io::Result<u64> {
-    let size = current.deputy().ask_warden(PEAK_MEMORY, query, pid.arg())?;
-    Ok(size.max(0) as u64)
+/// Without a warden, or with an older one, the result is 0.
+pub fn ask(current: &mut Current, of: Subject, pid: Pid) -> io::Result<u64> {
+    let size = current.deputy().call_warden(warden::PeakMemory(of, pid))?;
+    Ok(size.unwrap_or(0))
 }

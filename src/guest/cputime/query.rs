@@ -15,13 +15,9 @@ use crate::sys::mem::word64;
 use crate::sys::{abi, own_text};
 use crate::syscall::GuestMemory;
 use crate::syscall::usage::{self, Elsewhere, Whose};
-use crate::wire::ctl::AWAY_TIME;
 use crate::wire::system_time::Account;
+use crate::wire::warden::{self, Subject};
 
-/// The queries of [`AWAY_TIME`].
-const OF_PROCESS: u64 = 0;
-const OF_CHILDREN: u64 = 1;
-const OF_CHILD: u64 = 2;
 const CACHEABLE: [u64; 3] = [abi::SYS_CLOCK_GETTIME, abi::SYS_GETRUSAGE, abi::SYS_TIMES];
 
 impl CpuAccount {
@@ -92,9 +88,11 @@ impl CpuAccount {
         };
         let (memory, fetched_at) = (current.memory(), Instant::now());
         let own = match (whose, child) {
-            (Whose::Of(pid), _) => CpuTime::new(ask_warden(current, OF_PROCESS, Pid(pid))?, 0),
+            (Whose::Of(pid), _) => {
+                CpuTime::new(ask_warden(current, Subject::Process, Pid(pid))?, 0)
+            }
             (Whose::Waited, Some(child)) => {
-                let total = ask_warden(current, OF_CHILD, Pid(child))?;
+                let total = ask_warden(current, Subject::Child, Pid(child))?;
                 divide(current, Account::Child(child), total)?
             }
             (Whose::Waited, None) => return Ok(()),
@@ -142,11 +140,11 @@ impl CpuAccount {
         child: Option<Pid>,
     ) -> io::Result<u64> {
         match (whose, child) {
-            (Whose::Waited, Some(child)) => peak::ask(current, OF_CHILD, child),
-            (Whose::Children, _) => peak::ask(current, OF_CHILDREN, Pid(0)),
+            (Whose::Waited, Some(child)) => peak::ask(current, Subject::Child, child),
+            (Whose::Children, _) => peak::ask(current, Subject::Children, Pid(0)),
             _ => {
                 if self.earlier_ns > 0 {
-                    self.peak.fetch_earlier(current, OF_PROCESS)?;
+                    self.peak.fetch_earlier(current)?;
                 }
                 Ok(self.peak.cached())
             }
@@ -213,7 +211,7 @@ impl CpuAccount {
 
     fn children_time(&mut self, current: &mut Current) -> io::Result<CpuTime> {
         self.report_children(current)?;
-        let total = ask_warden(current, OF_CHILDREN, Pid(0))?;
+        let total = ask_warden(current, Subject::Children, Pid(0))?;
         divide(current, Account::Children, total)
     }
 }
@@ -236,11 +234,9 @@ fn requests(task: &Task) -> u64 {
 
 /// Asking through the deputy orders the query after earlier events at home. Without a warden the
 /// result is 0.
-fn ask_warden(current: &mut Current, query: u64, pid: Pid) -> io::Result<u64> {
-    Ok(current
-        .deputy()
-        .ask_warden(AWAY_TIME, query, pid.arg())?
-        .max(0) as u64)
+fn ask_warden(current: &mut Current, of: Subject, pid: Pid) -> io::Result<u64> {
+    let ns = current.deputy().call_warden(warden::RemoteTime(of, pid))?;
+    Ok(ns.unwrap_or(0))
 }
 
 fn nanoseconds(timespec: &[u8]) -> u64 {

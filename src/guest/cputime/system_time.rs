@@ -11,6 +11,7 @@ use crate::migrate::deputy::Deputy;
 use crate::sys::cpu_time::CpuTime;
 use crate::sys::ids::Pid;
 use crate::wire::system_time::Account;
+use crate::wire::warden;
 
 /// The current CPU time of a process or thread, in nanoseconds.
 #[derive(Clone, Copy, Debug)]
@@ -78,9 +79,10 @@ impl Meter {
             return report(deputy, reading.account, time.system);
         }
         // There is nothing to fetch, which saves most exits a round trip.
-        self.earlier = match deputy.ask_warden(&reading.account.name(), 0, self.here.system)? {
-            0.. => Earlier::Known(0),
-            _ => Earlier::Unsupported,
+        let request = warden::SystemTime(reading.account, self.here.system);
+        self.earlier = match deputy.call_warden(request)? {
+            Ok(_) => Earlier::Known(0),
+            Err(_) => Earlier::Unsupported,
         };
         Ok(())
     }
@@ -140,13 +142,13 @@ impl SystemTime {
 
 /// Reads an account, in nanoseconds. Returns `None` if the warden does not record system time.
 pub fn query(deputy: &mut Deputy, account: Account) -> io::Result<Option<u64>> {
-    Ok(deputy.ask_warden(&account.name(), 0, 0)?.try_into().ok())
+    Ok(deputy.call_warden(warden::SystemTime(account, 0))?.ok())
 }
 
 /// Reports `ns` nanoseconds for an account.
 pub fn report(deputy: &mut Deputy, account: Account, ns: u64) -> io::Result<()> {
     if ns > 0 {
-        deputy.ask_warden(&account.name(), 0, ns)?;
+        deputy.tell_warden(warden::SystemTime(account, ns))?;
     }
     Ok(())
 }

@@ -8,13 +8,14 @@ use crate::guest::recovery::{self, Need, Output, Priority, Purpose};
 use crate::guest::shm::{self, Logging, Use};
 use crate::guest::task::{Action, ThreadIndex};
 use crate::guest::{Guest, rollback};
-use crate::image::store::journal::{Effect, FITS, Mode};
+use crate::image::store::journal::{Effect, Mode};
 use crate::sys::abi;
 use crate::sys::ids::Fd;
 use crate::sys::stub::stage::journal::LOGGED;
 use crate::syscall::queue::is_queue_call;
 use crate::syscall::saved::SavedRequest;
 use crate::syscall::{Forward, Portion};
+use crate::wire::warden;
 
 const MAY_END_PROTECTION: [u64; 5] = [
     abi::SYS_EXIT_GROUP,
@@ -123,7 +124,7 @@ impl Guest {
             .filter(|it| it.mode() == Mode::Requested)
         {
             protection.report_size(current)?;
-            if current.deputy().ask_warden(FITS, 0, 0)? != 0
+            if current.deputy().call_warden(warden::FitsAtHome)? != Ok(false)
                 && let Some(action) = current.prefer_home(call, why)?
             {
                 return Ok(Some(action));

@@ -17,10 +17,9 @@ use crate::migrate::deputy::mirror::mirrored_all;
 use crate::sys::abi;
 use crate::sys::ids::Fd;
 use crate::syscall::{self, GuestMemory, Plan};
-use crate::wire::ctl::{EXECUTES, FETCHES, SUCCEEDS, SUCCESSOR_AT};
+use crate::wire::ctl::SUCCESSOR_AT;
+use crate::wire::warden;
 
-/// Whether the user chose the start node. It is not cached, because a nested mosrun changes it.
-const KEEPS_NODE: &str = "moskeepnode";
 const PATH_MAX: usize = 4096;
 const EXECUTE_BITS: u32 = 0o111;
 /// Tracing would drop the privileges of programs with either of these.
@@ -113,7 +112,7 @@ pub(super) fn is_replaceable(task: &Task, mm: &Memory) -> bool {
 
 /// Has home intercept the new program, if it is to start on this node.
 fn announce(current: &mut Current, call: &Syscall, mm: &Memory) -> io::Result<Option<ExecBy>> {
-    if !current.keeps_programs()? && current.deputy().ask_warden(KEEPS_NODE, 0, 0)? != 1 {
+    if !current.keeps_programs()? && current.deputy().call_warden(warden::KeepsNode)? != Ok(true) {
         return Ok(None);
     }
     let Some(path) = program_path(current, call) else {
@@ -126,29 +125,23 @@ fn announce(current: &mut Current, call: &Syscall, mm: &Memory) -> io::Result<Op
         && current.thread().home_tid() == current.home_pid()
         && size <= successor::LONGEST
         && is_replaceable(current, mm);
-    let (channel, node) = (
-        current.thread().channel_fd(),
-        u32::from(current.host().node()),
-    );
-    if in_place
-        && current
-            .deputy()
-            .ask_warden(SUCCEEDS, FETCHES.into(), channel.arg())?
-            == 0
-    {
+    let request = warden::ExecInPlace(current.thread().channel_fd(), true);
+    if in_place && current.deputy().call_warden(request)?.is_ok() {
         return Ok(Some(ExecBy::Warden));
     }
-    Ok((current.deputy().ask_warden(EXECUTES, 0, node.into())? == 0).then_some(ExecBy::Mover))
+    let request = warden::ExecOn(current.host().node());
+    let reply = current.deputy().call_warden(request)?;
+    Ok(reply.is_ok().then_some(ExecBy::Mover))
 }
 
 /// Withdraws the announcement of an exec that has failed or was interrupted.
 pub fn cancel_exec(current: &mut Current) -> io::Result<()> {
     let request = match current.thread_mut().exec_by().take() {
         None => return Ok(()),
-        Some(ExecBy::Mover) => EXECUTES,
-        Some(ExecBy::Warden) => SUCCEEDS,
+        Some(ExecBy::Mover) => warden::Request::ExecOn(0.into()),
+        Some(ExecBy::Warden) => warden::Request::ExecInPlace(Fd(0), false),
     };
-    current.deputy().ask_warden(request, 0, 0)?;
+    current.deputy().tell_warden(request)?;
     current.collect_signals()
 }
 

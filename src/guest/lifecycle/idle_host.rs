@@ -29,7 +29,8 @@ use crate::migrate::tracee;
 use crate::sys::abi::{self, SIG_DFL, SIG_IGN};
 use crate::sys::ids::Pid;
 use crate::sys::procfs;
-use crate::wire::ctl::{FETCHES_PROGRAMS, KEPT, NEVER, SUCCESSOR_AT, VACANT};
+use crate::wire::ctl::SUCCESSOR_AT;
+use crate::wire::warden::{self, Fetches, Reuse};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -54,14 +55,13 @@ impl IdleHost {
         {
             return Ok(false);
         }
-        let packed =
-            u64::from(u32::from(current.host().node())) << 32 | current.thread().channel_fd().arg();
-        let reply = current
-            .deputy()
-            .ask_warden(VACANT, FETCHES_PROGRAMS.into(), packed)?;
-        self.is_unwanted.fetch_or(reply <= NEVER, Ordering::Relaxed);
+        let (node, channel) = (current.host().node(), current.thread().channel_fd());
+        let offer = warden::OfferHost(node, channel, Fetches::Programs);
+        let reply = current.deputy().call_warden(offer)?.unwrap_or(Reuse::Never);
+        self.is_unwanted
+            .fetch_or(reply == Reuse::Never, Ordering::Relaxed);
         current.collect_signals()?;
-        Ok(reply == KEPT)
+        Ok(reply == Reuse::Kept)
     }
 }
 

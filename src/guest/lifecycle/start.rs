@@ -36,7 +36,7 @@ use crate::sys::ids::Pid;
 use crate::sys::regs::Regs;
 use crate::sys::tracked;
 use crate::syscall::fork::{CLONE_VFORK, Fork};
-use crate::wire::ctl::DISABLED;
+use crate::wire::warden::DisabledOptimizations;
 
 /// Where a guest comes from, which determines what each subsystem inherits.
 pub enum StartFrom<'a> {
@@ -154,8 +154,8 @@ pub(super) fn start_threads(task: &mut Task, at: StartAt) -> io::Result<()> {
             StartAt::Snapshot => current.restore_after_migration()?,
         }
         if Disabled::current().is_none() {
-            let bits = current.deputy().ask_warden(DISABLED, 0, 0)?;
-            Disabled(bits.try_into().unwrap_or_default()).apply();
+            let bits = current.deputy().call_warden(DisabledOptimizations)?;
+            Disabled(bits.unwrap_or(0).try_into().unwrap_or_default()).apply();
         }
         current.collect_signals()?;
     }

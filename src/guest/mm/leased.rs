@@ -21,8 +21,9 @@ use crate::sys::ids::Fd;
 use crate::sys::mem::word64;
 use crate::syscall::GuestMemory;
 use crate::wire::control::HomeFile;
-use crate::wire::ctl::{COPY_PRIVATE, COPY_SHARED, RELEASE_ALL, RELEASE_UNMAPPED, UNLEASED};
-use crate::wire::ctl_ext::{DELAYS_WRITERS, EXPIRE_PARENT, WATCHED};
+use crate::wire::ctl::UNLEASED;
+use crate::wire::ctl_ext::WATCHED;
+use crate::wire::warden::{self, Call};
 
 const KEEP_TIME: Duration = Duration::from_secs(1);
 /// Each holds an fd open.
@@ -93,14 +94,14 @@ impl Memory {
         fd: Fd,
         is_shared: bool,
     ) -> io::Result<Option<(i64, FileStat)>> {
-        let name = if is_shared { COPY_SHARED } else { COPY_PRIVATE };
-        let value = Given::Word(fd.arg() | WATCHED as u64);
-        let (path, fd) = (format!("/proc/self/{name}\0"), Given::Word(fd.arg()));
+        let open = match is_shared {
+            true => warden::CopyShared(fd, true).encode(),
+            false => warden::CopyPrivate(fd, true).encode(),
+        };
+        let [_, flags, value, ..] = open.args().map(Given::Word);
+        let (path, fd) = (open.path() + "\0", Given::Word(fd.arg()));
         let calls = [
-            batched(
-                abi::SYS_OPEN,
-                [Given::Text(path.as_bytes()), Given::Word(0), value],
-            ),
+            batched(abi::SYS_OPEN, [Given::Text(path.as_bytes()), flags, value]),
             batched(abi::SYS_FSTAT, [fd, Given::Room(FileStat::LEN)]),
         ];
         loop {
@@ -190,7 +191,9 @@ impl Memory {
 
     /// Releases the leases on files that the deputy no longer maps. Returns whether any remain.
     pub fn release_unmapped(&mut self, current: &mut Current) -> io::Result<bool> {
-        if self.may_have_leases && current.deputy().ask_warden(RELEASE_UNMAPPED, 0, 0)? == 0 {
+        if self.may_have_leases
+            && current.deputy().call_warden(warden::ReleaseUnmapped)? == Ok(false)
+        {
             self.may_have_leases = false;
             current.control().on_leases_released();
         }
@@ -199,14 +202,13 @@ impl Memory {
 
     /// Releases all leases before the parent can learn of the exit. Returns whether there were any.
     pub fn release_on_exit(&mut self, current: &mut Current) -> io::Result<bool> {
-        Ok(self.may_have_leases && current.deputy().ask_warden(RELEASE_ALL, 0, 0)? == 0)
+        Ok(self.may_have_leases && current.deputy().call_warden(warden::ReleaseAll)? == Ok(false))
     }
 }
 
 /// If not, the parent's leases could make a command's nonblocking open fail with `EAGAIN`.
 fn are_writers_delayed(current: &mut Current) -> io::Result<bool> {
-    let flags = libc::O_WRONLY as u64 | abi::O_NONBLOCK;
-    Ok(current.deputy().ask_warden(DELAYS_WRITERS, flags, 0)? == 0)
+    Ok(current.deputy().call_warden(warden::DelaysWriters)?.is_ok())
 }
 
 /// Has the parent of a `vfork` child pause until it is home. If that is already migrating, the child's
@@ -216,7 +218,9 @@ fn expire_parent_leases(current: &mut Current) -> io::Result<()> {
     const POLL_INTERVAL: Duration = Duration::from_millis(5);
     rollback::commit(current, Some("it writes to a file that its parent maps"))?;
     let start = Instant::now();
-    while current.deputy().ask_warden(EXPIRE_PARENT, 0, 1)? == 1 && start.elapsed() < TIMEOUT {
+    while current.deputy().call_warden(warden::ExpireParent(true))? == Ok(true)
+        && start.elapsed() < TIMEOUT
+    {
         std::thread::sleep(POLL_INTERVAL);
     }
     current.collect_signals()

@@ -12,11 +12,12 @@ use crate::image::format::calls::Calls;
 use crate::migrate::deputy::Deputy;
 use crate::migrate::deputy::listed::{Given, ListedCall};
 use crate::migrate::fault;
+use crate::sys::ids::Fd;
 use crate::sys::missing::Device;
 use crate::sys::pagemap::PAGE;
 use crate::sys::{abi, stub, writes};
 use crate::wire::channel::{ASIDE, ASIDE_LIST, LIST, NO_CALL, PUT_BACK, Request};
-use crate::wire::ctl::{DEVICE, ONLOOKERS};
+use crate::wire::warden::{self, Call};
 
 /// How long the memory at home must be left alone first, which spares short visits the cost.
 const DELAY: Duration = Duration::from_millis(100);
@@ -147,18 +148,15 @@ fn stash_pages(current: &mut Current) -> io::Result<Stash> {
 /// Has the warden register the pages with a new userfaultfd. Returns the number of ranges, or `-errno`
 /// if no userfaultfd can be opened.
 fn register(deputy: &mut Deputy) -> io::Result<i64> {
-    let path = format!("/proc/self/{ONLOOKERS}\0");
     loop {
         let fd = match open_userfaultfd(deputy)? {
             error @ ..0 => return Ok(error),
             fd => fd as u64,
         };
         fault::point(fault::STASH_OPEN_POINT)?;
-        let args = [
-            Given::Text(path.as_bytes()),
-            Given::Word(0),
-            Given::Word(fd),
-        ];
+        let open = warden::WatchReaders(Fd::from_arg(fd)).encode();
+        let (path, [_, flags, value, ..]) = (open.path() + "\0", open.args().map(Given::Word));
+        let args = [Given::Text(path.as_bytes()), flags, value];
         let count = use_and_close(deputy, batched(abi::SYS_OPEN, args), fd)?;
         fault::point(fault::STASH_POINT)?;
         if count != -i64::from(abi::EINTR) {
@@ -181,12 +179,11 @@ fn open_userfaultfd(deputy: &mut Deputy) -> io::Result<i64> {
     if fd != -i64::from(abi::EPERM) {
         return Ok(fd);
     }
-    let device = deputy.ask_warden(DEVICE, 0, 0)?;
-    if device < 0 {
+    let Ok(device) = deputy.call_warden(warden::OpenUserfaultfd)? else {
         return Ok(fd);
-    }
-    let (nr, args) = Device::call_by(device as i32);
-    use_and_close(deputy, (nr, args.map(Given::Word)), device as u64)
+    };
+    let (nr, args) = Device::call_by(device.0);
+    use_and_close(deputy, (nr, args.map(Given::Word)), device.arg())
 }
 
 /// The rseq areas, arguments and environment, encoded for the warden.

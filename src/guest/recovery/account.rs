@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use super::budget::{Budget, Work};
 use super::link::{self, Sample};
 use crate::guest::task::Current;
-use crate::image::store::journal::{BUDGET, CPU_DELAY, Cost};
+use crate::image::store::journal::Cost;
 use crate::sys::run_times::RunTimes;
 use crate::sys::{process, tracked};
+use crate::wire::warden;
 
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// The load of a node is measured only when something was slow or for a loan, and at most this often. For home, that
@@ -123,8 +124,8 @@ impl Account {
         self.bytes += bytes;
         if self.measure_home_at <= start && self.budget.link().is_slow(sample) {
             // A warden of an earlier release returns an error.
-            let micros = current.deputy().ask_warden(CPU_DELAY, 0, 0)?.max(0);
-            self.home_delay = Duration::from_micros(micros as u64);
+            let micros = current.deputy().call_warden(warden::CpuDelay)?.unwrap_or(0);
+            self.home_delay = Duration::from_micros(micros);
             let interval = LOAD_INTERVAL.max(LOAD_ROUND_TRIPS * self.budget.round_trip());
             self.measure_home_at = Instant::now() + interval;
         }
@@ -160,14 +161,16 @@ impl Account {
     }
 
     fn borrow(&mut self, current: &mut Current, loan: Cost) -> io::Result<()> {
-        let mode = (self.priority == Priority::Background).into();
+        let leaves_reserve = self.priority == Priority::Background;
         self.measure_load(current);
         let (loan, start) = (self.budget.job_cost(loan), Instant::now());
-        let reply = current.deputy().ask_warden(BUDGET, mode, loan.pack())?;
+        let reply = current
+            .deputy()
+            .call_warden(warden::TakeBudget(loan, leaves_reserve))?;
         self.budget.on_request(Sample::new(0, start.elapsed()));
         // The stub keeps what it can do, even if its warden is being restarted.
-        self.budget.has_job.get_or_insert(reply >= 0);
-        let granted = Cost::unpack(reply.max(0) as u64);
+        self.budget.has_job.get_or_insert(reply.is_ok());
+        let granted = reply.unwrap_or(Cost::ZERO);
         self.budget.on_job_loan(granted);
         self.pause = match granted.min(loan) == loan {
             true => Duration::ZERO,

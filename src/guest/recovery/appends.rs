@@ -13,12 +13,13 @@ use super::Priority;
 use crate::guest::host::Syscall;
 use crate::guest::rollback;
 use crate::guest::task::{Current, FileStat, batched};
-use crate::image::store::journal::{APPENDS, Append, Close, FOLLOWED, FileChanges, REOPENS};
+use crate::image::store::journal::{APPENDS, Append, Close, FileChanges};
 use crate::migrate::deputy::listed::Given;
 use crate::sys::abi;
 use crate::sys::filesystems::STATFS_LEN;
 use crate::sys::ids::Fd;
 use crate::sys::mem::word64;
+use crate::wire::warden;
 
 const MAX_FILES: usize = 64;
 /// A longer path may have been cut off.
@@ -157,12 +158,8 @@ impl Appends {
     /// Returns false if the write needs a point after all.
     pub fn prepare_undo(&mut self, current: &mut Current, target: &Target) -> io::Result<bool> {
         let (is_clean, fd) = (!self.has(target), target.fd);
-        if target.unread_at.is_none()
-            && current
-                .deputy()
-                .ask_warden(FOLLOWED, is_clean.into(), fd.arg())?
-                == 1
-        {
+        let request = warden::IsFollowed(fd, is_clean);
+        if target.unread_at.is_none() && current.deputy().call_warden(request)? == Ok(true) {
             return Ok(false);
         }
         let unread_at = target.unread_at.or(Some(Instant::now()));
@@ -218,7 +215,7 @@ impl Appends {
 
     /// Lets a recovery open that file again. Returns false if closing it needs a point.
     pub fn prepare_reopen(&mut self, current: &mut Current, fd: Fd) -> io::Result<bool> {
-        let Ok(flags) = u32::try_from(current.deputy().ask_warden(REOPENS, 0, fd.arg())?) else {
+        let Ok(flags) = current.deputy().call_warden(warden::ReopenFlags(fd))? else {
             return Ok(false);
         };
         self.since_point.closes.push(Close { fd: fd.0, flags });

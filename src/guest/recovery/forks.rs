@@ -12,13 +12,14 @@ use super::classify::{self, Need};
 use crate::guest::host::Syscall;
 use crate::guest::rollback;
 use crate::guest::task::Current;
-use crate::image::store::journal::{FORKS, Mode};
+use crate::image::store::journal::Mode;
 use crate::sys::abi;
 use crate::sys::mem::word64;
 use crate::sys::stub::stage::journal::{FORKER, Forker};
 use crate::syscall::fork::{CLONE_PARENT_SETTID, CLONE_PIDFD, CLONE_THREAD, CLONE_VFORK, Fork};
 use crate::syscall::table;
 use crate::syscall::traces::{self, Trace};
+use crate::wire::warden;
 
 pub(super) fn classify_fork(
     current: &mut Current,
@@ -31,7 +32,7 @@ pub(super) fn classify_fork(
     } else if has(CLONE_PIDFD | CLONE_PARENT_SETTID)
         || budget.has_job != Some(true)
             && (budget.mode() == Mode::Requested && !has(CLONE_VFORK)
-                || current.deputy().ask_warden(FORKS, 0, 0)? != 1)
+                || current.deputy().call_warden(warden::RecoversForks)? != Ok(true))
     {
         Need::Home("forks under --survive")
     } else {

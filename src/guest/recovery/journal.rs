@@ -7,13 +7,14 @@ use super::budget::Pending;
 use crate::guest::mm::read_pages;
 use crate::guest::task::Current;
 use crate::image::format::ranges::{Range, common, minus, total, union};
-use crate::image::store::journal::{Cost, Point, SPACE, Writer};
+use crate::image::store::journal::{Cost, Point, Writer};
 use crate::image::transfer::copier::changes::Changes;
 use crate::migrate::deputy::journal::Records;
 use crate::migrate::tracee;
 use crate::sys::ids::Fd;
 use crate::sys::stub::stage::journal::FIRST_RECORD;
 use crate::wire::channel::{INLINE_IN, PARKING};
+use crate::wire::warden::JournalMayGrow;
 
 const MAX_REQUEST: usize = (PARKING - INLINE_IN) as usize;
 /// The log starts anew when it exceeds this size plus this multiple of the memory that it holds.
@@ -252,7 +253,7 @@ impl Log {
 
     fn check_space(&mut self, current: &mut Current) -> Result<(), PointError> {
         if self.written.1 >= self.check_space_at {
-            if current.deputy().ask_warden(SPACE, 0, self.fd.arg())? == 0 {
+            if current.deputy().call_warden(JournalMayGrow(self.fd))? == Ok(false) {
                 let full = io::Error::other(
                     "the disk is nearly full, or is a tmpfs whose memory the job needs",
                 );

@@ -52,7 +52,7 @@ use crate::guest::rollback;
 use crate::guest::shm::{Logging, Use};
 use crate::guest::task::{Current, Medium, Task, padded};
 use crate::image::format::calls::Calls;
-use crate::image::store::journal::{Mode, ON_TERMINAL};
+use crate::image::store::journal::Mode;
 use crate::sys::abi;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::mem::word32;
@@ -60,6 +60,7 @@ use crate::sys::stub::stage::journal::{COUNTED, LOGGED, TERMINAL};
 use crate::syscall::queue::is_queue_call;
 use crate::syscall::traces::{self, Trace};
 use crate::syscall::{self, Forward};
+use crate::wire::warden::IsJobTerminal;
 
 /// The state of a process that is to be protected, whether it is now or not.
 pub struct Protection {
@@ -299,10 +300,8 @@ impl Protection {
         };
         let session = word32(&reply, 0);
         if self.terminal.is_none_or(|(known, _)| known != session) {
-            let answer = current
-                .deputy()
-                .ask_warden(ON_TERMINAL, 0, session.into())?;
-            self.terminal = Some((session, answer == 1));
+            let answer = current.deputy().call_warden(IsJobTerminal(session))?;
+            self.terminal = Some((session, answer == Ok(true)));
         }
         Ok(self.terminal == Some((session, true)))
     }

@@ -12,7 +12,7 @@ use super::schedule::Schedule;
 use super::{Protection, Purpose};
 use crate::guest::rollback;
 use crate::guest::task::{Current, HIGH_FDS, Phase, Task, Thread, Wait};
-use crate::image::store::journal::{CREATE, Cost, MODE, Mode};
+use crate::image::store::journal::{Cost, Mode};
 use crate::migrate::deputy::checked;
 use crate::migrate::deputy::script::{Arg, Script};
 use crate::migrate::fault;
@@ -24,6 +24,7 @@ use crate::syscall::queue::is_queue_call;
 use crate::syscall::traces::{self, Trace};
 use crate::syscall::{self, Resume, futex};
 use crate::wire::tasks::{AWAITS_NEXT_TASK, IS_EXEMPT, ROLES};
+use crate::wire::warden::{self, Call};
 
 /// Every point reads the pages that have no dirty tracking.
 const MAX_IMPLIED_BASELINE: u64 = 128 << 20;
@@ -41,8 +42,8 @@ impl Protection {
         let words = current.deputy().read_memory(stub + FD, END + 8 - FD)?;
         let round_trip = start.elapsed();
         let (fd, end) = (word64(&words, 0), word64(&words, (END - FD) as usize));
-        let reply = current.deputy().ask_warden(MODE, 0, ROLES as u64)?.max(0);
-        let mode = Mode::of(reply & !ROLES);
+        let reply = current.deputy().call_warden(warden::GetProtection(ROLES))?;
+        let warden::Protection { mode, roles } = reply.unwrap_or_default();
         // A new warden may not know the mode yet.
         let Some(mode) = mode.or((fd != 0).then_some(Mode::Implied)) else {
             return Ok(None);
@@ -52,10 +53,10 @@ impl Protection {
             .account
             .budget
             .on_request(Sample::new(0, round_trip));
-        if reply & AWAITS_NEXT_TASK != 0 && mode == Mode::Implied {
+        if roles & AWAITS_NEXT_TASK != 0 && mode == Mode::Implied {
             protection.account.budget.lend_for_task();
         }
-        if reply & IS_EXEMPT != 0 && fd == 0 && protection.exempt_arrival(current)? {
+        if roles & IS_EXEMPT != 0 && fd == 0 && protection.exempt_arrival(current)? {
             return Ok(Some(protection));
         }
         if fd != 0 && current.can_roll_back() {
@@ -168,7 +169,7 @@ impl Protection {
 fn open_journal(current: &mut Current, min: u64) -> io::Result<Option<u64>> {
     loop {
         let mut script = Script::default();
-        let path = script.input(format!("/proc/self/{CREATE}").as_bytes());
+        let path = script.input(warden::CreateJournal.encode().path().as_bytes());
         let open = script.open_briefly(abi::SYS_OPEN, &[path]);
         let args = [Arg::Opened, Arg::Word(abi::F_DUPFD_CLOEXEC), Arg::Word(min)];
         let copy = script.call(abi::SYS_FCNTL, &args);

@@ -17,7 +17,8 @@ use crate::sys::abi;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::timeout::scaled;
 use crate::syscall::traces;
-use crate::wire::tasks::{AFTER_CREATION, BEFORE_CREATION, Event, REPORT, Report};
+use crate::wire::tasks::{Event, Report};
+use crate::wire::warden::{self, Request};
 
 /// The hook calls lseek(2) on this fd, with its channel as the offset and a [`Step`] as `whence`.
 const FD: Fd = Fd(-0x6d6f74);
@@ -106,8 +107,8 @@ impl Tasks {
             nmigs: current.image().journey.nmigs as u16,
             first_hidden: sockets.min().unwrap_or(Fd(0)),
         };
-        let reply = current.deputy().ask_warden(REPORT, 1, report.pack())?;
-        self.watched = (reply >= 0).then(|| Effects::new(Fd(reply as i32)));
+        let reply = current.deputy().call_warden(warden::ReportTask(report))?;
+        self.watched = reply.ok().map(Effects::new);
         // No other report makes the warden check.
         self.needs_check = event != Event::Watching || channel == Report::NEW_WORKER;
         current.fds_mut().take_new_files();
@@ -199,7 +200,7 @@ impl Tasks {
             && !is_paused
             && let Some((directory, path)) = effects::new_file(current, call)
         {
-            (current.deputy()).notify_warden(BEFORE_CREATION, directory.arg(), &path)?;
+            (current.deputy()).notify_warden(Request::BeforeCreation(directory), &path)?;
             self.creator = Some(call.tid());
         }
         let is_ignored = (is_paused || watched.channel == Report::EXEMPT) && !call.is_exec();
@@ -235,7 +236,7 @@ impl Protection {
     ) -> io::Result<Option<i64>> {
         let (step, requests) = (Step::of(call), current.deputy().requests);
         if self.tasks.creator.take_if(|it| *it == call.tid()).is_some() {
-            current.deputy().notify_warden(AFTER_CREATION, 0, &[])?;
+            (current.deputy()).notify_warden(Request::AfterCreation, &[])?;
         }
         match step {
             Some(step) => {

@@ -3,7 +3,8 @@
 use std::io;
 
 use crate::guest::task::Current;
-use crate::image::store::journal::{USAGE, Usage};
+use crate::image::store::journal::Usage;
+use crate::wire::warden;
 
 #[derive(Clone, Default)]
 pub struct UsageReport {
@@ -63,7 +64,7 @@ impl UsageReport {
             protected_ns: std::mem::take(&mut self.protected),
             cpu_ns: self.counted - std::mem::replace(&mut self.reported, self.counted),
         };
-        self.is_unwanted = current.deputy().ask_warden(USAGE, 0, usage.pack())? != 1;
+        self.is_unwanted = current.deputy().call_warden(warden::ReportUsage(usage))? != Ok(true);
         Ok(())
     }
 }

@@ -4,7 +4,8 @@ use std::io;
 
 use crate::guest::task::{Current, Phase, Task, Thread, Wait};
 use crate::wire::control::{Frozen, Weighed};
-use crate::wire::ctl::{ToHost, WHOLE};
+use crate::wire::ctl::ToHost;
+use crate::wire::warden;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LoadStats {
@@ -94,7 +95,7 @@ impl Current<'_> {
     /// Whether programs that this process and its children execute start on this node.
     pub fn keeps_programs(&mut self) -> io::Result<bool> {
         if !self.load.locked && self.load.whole.is_none() {
-            self.load.whole = Some(self.deputy().ask_warden(WHOLE, 0, 0)? == 1);
+            self.load.whole = Some(self.deputy().call_warden(warden::IsWholeScript)? == Ok(true));
         }
         Ok(self.load.locked || self.load.whole == Some(true))
     }

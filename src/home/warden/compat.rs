@@ -4,10 +4,12 @@ use std::io;
 use std::os::fd::RawFd;
 use std::time::Duration;
 
+use crate::home::warden::link::Notifications;
 use crate::sys::abi::SYS_EXECVE;
-use crate::sys::ids::Pid;
+use crate::sys::ids::{Fd, Pid};
 use crate::sys::seccomp::Notification;
 use crate::wire::control::{Begins, Expected, FileName, ToMosd};
+use crate::wire::warden::Word;
 
 pub mod commands {
     pub use crate::home::warden::placement::scripts::{Commands, is_shell};
@@ -232,5 +234,32 @@ impl proc::OwnRequest {
 
     pub fn is_execution(&self) -> bool {
         matches!(self, Self::Start { call, .. } if call.nr as u64 == SYS_EXECVE)
+    }
+}
+
+impl usage::Question {
+    pub fn new(call: Notification, pid: Pid, mode: u32, of: Pid) -> usage::Question {
+        Self::about(call, pid, Word::unpack(mode.into()), of)
+    }
+}
+
+impl post::Post {
+    pub fn fill(&mut self, pid: Pid, value: u64) -> io::Result<i32> {
+        let (bytes, generation) = ((value >> 32) as u16, (value >> 48) as u16);
+        self.set_level(pid, Fd::from_arg(value), bytes, generation)
+    }
+
+    pub fn park(
+        &mut self,
+        call: &Notification,
+        listener: &Notifications,
+        pid: Pid,
+        mode: u32,
+    ) -> io::Result<i32> {
+        if mode != 1 {
+            return self.create_parked(call, listener, pid);
+        }
+        self.discard_parked(pid);
+        Ok(0)
     }
 }

@@ -7,30 +7,29 @@ use std::net::Ipv4Addr;
 use super::Deputy;
 use crate::image::format::calls::Calls;
 use crate::sys::abi;
+use crate::sys::ids::Fd;
 use crate::wire::channel::{self, Request};
-use crate::wire::ctl::{ADDRESS_OF, HAS_ALONE, UNLOCKED};
-use crate::wire::ctl_ext::PEAK_ARGUMENT;
+use crate::wire::warden::{self, Call, Open};
 
 impl Deputy {
     /// Asks the warden by an open of the program interface, in `mode` (0 to 2), about what the third argument says. Gives the value,
     /// which is negative where there is no warden.
     pub fn ask_warden(&mut self, name: &str, mode: u64, about: u64) -> io::Result<i64> {
-        self.ask_warden_with_peak(name, mode, about, 0)
+        self.open_pseudo_file(Open::new(name, [mode, about, 0]))
     }
 
-    /// The same, with a value for [`PEAK_ARGUMENT`].
-    pub(crate) fn ask_warden_with_peak(
-        &mut self,
-        name: &str,
-        mode: u64,
-        about: u64,
-        peak_kb: u64,
-    ) -> io::Result<i64> {
-        let path = format!("/proc/self/{name}\0");
-        // Values are given with it, as programs do.
-        let flags = if mode == 0 { 0 } else { mode | abi::O_CREAT };
-        let mut args = [0, flags, about, 0, 0, 0];
-        args[PEAK_ARGUMENT] = peak_kb;
+    /// Makes a request to the warden. The inner error is an errno, as from an older or missing warden.
+    pub(crate) fn call_warden<C: Call>(&mut self, call: C) -> io::Result<Result<C::Reply, i32>> {
+        self.open_pseudo_file(call.encode()).map(C::reply)
+    }
+
+    /// The same for a request whose reply and errno do not matter.
+    pub(crate) fn tell_warden(&mut self, request: impl Into<warden::Request>) -> io::Result<()> {
+        self.open_pseudo_file(request.into().encode()).map(drop)
+    }
+
+    fn open_pseudo_file(&mut self, open: Open<'_>) -> io::Result<i64> {
+        let (path, args) = (open.path() + "\0", open.args());
         loop {
             let value = self.try_call_with(abi::SYS_OPEN, args, 0, path.as_bytes())?;
             // A caught signal, which the program gets later.
@@ -40,27 +39,30 @@ impl Deputy {
         }
     }
 
-    /// Like [`Deputy::ask_warden`], but with the next request and without a result. `text` follows the name.
-    pub(crate) fn notify_warden(&mut self, name: &str, about: u64, text: &[u8]) -> io::Result<()> {
-        let input = [b"/proc/self/", name.as_bytes(), b"\0", text].concat();
-        let args = [0, 1 | abi::O_CREAT, about, 0, 0, 0];
-        self.call_soon_with(abi::SYS_OPEN, args, 0, input)
+    /// Like [`Deputy::call_warden`], but with the next request and without a result. `text` follows the name.
+    pub(crate) fn notify_warden(
+        &mut self,
+        request: warden::Request,
+        text: &[u8],
+    ) -> io::Result<()> {
+        let open = request.encode();
+        let input = [open.path().as_bytes(), b"\0", text].concat();
+        self.call_soon_with(abi::SYS_OPEN, open.args(), 0, input)
     }
 
     /// Whether no other process has the open file behind a descriptor.
     pub fn has_alone(&mut self, fd: i32) -> io::Result<bool> {
-        Ok(self.ask_warden(HAS_ALONE, 0, fd as u64)? == 1)
+        Ok(self.call_warden(warden::IsSoleOwner(Fd(fd)))? == Ok(true))
     }
 
     /// Whether the process is known to hold no record lock and no lease.
     pub(crate) fn is_unlocked(&mut self) -> io::Result<bool> {
-        Ok(self.ask_warden(UNLOCKED, 0, 0)? == 1)
+        Ok(self.call_warden(warden::IsUnlocked)? == Ok(true))
     }
 
     /// Where home reaches the node that calls itself so.
     pub fn reaches(&mut self, node: Ipv4Addr) -> io::Result<Ipv4Addr> {
-        let value = self.ask_warden(ADDRESS_OF, 0, u32::from(node).into())?;
-        Ok(u32::try_from(value).map_or(node, Ipv4Addr::from))
+        Ok(self.call_warden(warden::AddressOf(node))?.unwrap_or(node))
     }
 
     /// The address to which the deputy's end of this channel is connected.

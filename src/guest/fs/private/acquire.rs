@@ -19,7 +19,7 @@ use crate::sys::errno::is_cut;
 use crate::sys::ids::Fd;
 use crate::syscall::{Fds, Growth};
 use crate::wire::channel::{INLINE_IN, Request};
-use crate::wire::ctl::{LENDS, LENT, STAYS};
+use crate::wire::warden::{self, Lending};
 
 /// A file with no more transfers than this is not worth copying.
 const MIN_TRANSFERS: u32 = 4;
@@ -57,10 +57,10 @@ impl PrivateFiles {
             return Ok(None);
         }
         let mut action = None;
-        match current.deputy().ask_warden(LENDS, 0, fd.arg())? {
-            LENT if self.fetch(current, call)? => {}
-            LENT => self.backoff_until = Some(Instant::now() + BACKOFF),
-            STAYS => {
+        match current.deputy().call_warden(warden::BorrowFile(fd))? {
+            Ok(Lending::Lent) if self.fetch(current, call)? => {}
+            Ok(Lending::Lent) => self.backoff_until = Some(Instant::now() + BACKOFF),
+            Ok(Lending::Shared) => {
                 self.backoff_until = Some(Instant::now() + BACKOFF);
                 action = self.release(current, Action::GoHome(NEEDS_HOME))?;
             }

@@ -11,9 +11,10 @@ use crate::migrate::deputy::checked;
 use crate::sys::ids::Fd;
 use crate::sys::plug;
 use crate::wire::codec;
-use crate::wire::ctl::{FromHost, MAIL_PARK};
+use crate::wire::ctl::FromHost;
 use crate::wire::mail::Plug;
 use crate::wire::refusal::Refusal;
+use crate::wire::warden;
 
 const WRITE_SIZE: usize = 256 << 10;
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -187,7 +188,8 @@ impl Mailboxes {
         if state.mailbox.is_none() && state.lines.is_empty() && state.impatient.is_empty() {
             return Ok(());
         }
-        let fd = Fd::from_arg(checked(current.deputy().ask_warden(MAIL_PARK, 2, 0)?)?);
+        let reply = current.deputy().call_warden(warden::ParkMail)?;
+        let fd = reply.map_err(io::Error::from_raw_os_error)?;
         let (bytes, mut offset) = (codec::encode(&state), 0);
         while offset < bytes.len() {
             let part = &bytes[offset..bytes.len().min(offset + WRITE_SIZE)];
@@ -204,7 +206,7 @@ impl Mailboxes {
     /// Continues after a failed exec or migration.
     pub fn resume(&mut self, current: &mut Current) -> io::Result<()> {
         if std::mem::take(&mut self.is_parked) {
-            current.deputy().ask_warden(MAIL_PARK, 1, 0)?;
+            current.deputy().tell_warden(warden::UnparkMail)?;
             current.collect_signals()?;
         }
         if let Some(transport) = &self.transport {

@@ -22,11 +22,11 @@ use crate::sys::process::random;
 use crate::syscall::GuestMemory;
 use crate::wire::channel::TOKEN_LEN;
 use crate::wire::client::Client;
-use crate::wire::ctl::{FromHost, MAIL_PLUG};
+use crate::wire::ctl::FromHost;
 use crate::wire::mail::{Plug, Stream};
+use crate::wire::warden;
 
 const O_WRONLY: u64 = 1;
-const O_RDWR: u64 = 2;
 const MAX_PATH: usize = 64;
 
 impl Mailboxes {
@@ -210,14 +210,14 @@ pub(super) fn create_placeholder(
     current: &mut Current,
     role: Plug,
 ) -> io::Result<Result<(Fd, u64), i32>> {
-    let (mode, address) = match role {
-        Plug::Mailbox(_) => (O_RDWR, 0),
-        Plug::To(to) => (O_WRONLY, to.into()),
+    let reply = match role {
+        Plug::Mailbox(_) => current.deputy().call_warden(warden::OpenMailbox)?,
+        Plug::To(to) => current.deputy().call_warden(warden::OpenMailTo(to))?,
     };
-    let fd = current.deputy().ask_warden(MAIL_PLUG, mode, address)? as i32;
-    if fd < 0 {
-        return Ok(Err(-fd));
-    }
+    let fd = match reply {
+        Ok(Fd(fd)) => fd,
+        Err(errno) => return Ok(Err(errno)),
+    };
     let inode = plug::inode(&current.deputy().file_behind(fd)?);
     Ok(inode.map(|inode| (Fd(fd), inode)).ok_or(ENOMEM))
 }

@@ -12,12 +12,10 @@ use crate::mail::mailbox::Mailbox;
 use crate::sys::ids::Fd;
 use crate::sys::{abi, plug};
 use crate::syscall::streams::{MOST_POLLED, Polled, selected};
-use crate::wire::ctl::{FromHost, MAIL_FILL};
+use crate::wire::ctl::FromHost;
 use crate::wire::mail::Plug;
+use crate::wire::warden;
 
-/// The argument of [`MAIL_FILL`] packs an fd, a level and a generation.
-const LEVEL_SHIFT: u32 = 32;
-const GENERATION_SHIFT: u32 = 48;
 const FULL: u16 = plug::FULL as u16;
 
 impl Mailboxes {
@@ -109,10 +107,8 @@ impl Mailboxes {
             let level = wanted(file);
             if file.level.replace(level) != Some(level) {
                 file.generation = file.generation.wrapping_add(1);
-                let packed = fd.arg()
-                    | u64::from(level) << LEVEL_SHIFT
-                    | u64::from(file.generation) << GENERATION_SHIFT;
-                current.deputy().ask_warden(MAIL_FILL, 1, packed)?;
+                let request = warden::SetMailLevel(fd, level, file.generation);
+                current.deputy().tell_warden(request)?;
             }
         }
         current.collect_signals()

@@ -12,7 +12,6 @@ use crate::guest::ipc::mailbox::lookup::connect_to_host;
 use crate::guest::ipc::stream::Streams;
 use crate::guest::ipc::stream::link::DirectStream;
 use crate::guest::task::{Current, FdKind, Medium, Task, padded};
-use crate::migrate::deputy::checked;
 use crate::sys::errno::is_cut;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::{abi, unix};
@@ -20,9 +19,9 @@ use crate::syscall::streams::Transfer;
 use crate::syscall::{Fds, PAST_WARDEN, epoll, readiness};
 use crate::wire::bridge::is_far;
 use crate::wire::codec;
-use crate::wire::ctl::{BRIDGE, ENDS, OTHER_END};
 use crate::wire::mail::Doorway;
 use crate::wire::shortcut::{End, Ends, Key, Note, Promise, Says};
+use crate::wire::warden;
 
 /// The guest is blocked meanwhile. If the nodes cannot connect, data keeps going through home.
 /// Connecting takes three round trips and the attention of both mosds.
@@ -192,12 +191,13 @@ impl Streams {
     /// Opens the hidden fd for writing data back. Without one the stream must end.
     fn open_handle(&self, current: &mut Current, key: Key, ends: &Ends) -> io::Result<bool> {
         let opened = current.open_high(|deputy| match ends.own {
-            End::Socket if is_far(ends.other) => {
-                checked(deputy.ask_warden(BRIDGE, 0, key >> 32 << 32 | ends.fds[0] as u64)?)
-            }
             End::Socket => {
-                let other = (ends.other as u64) << 32 | ends.other_fds[0] as u64;
-                checked(deputy.ask_warden(OTHER_END, 0, other)?)
+                let reply = match is_far(ends.other) {
+                    true => deputy.call_warden(warden::OpenBridge(key >> 32, Fd(ends.fds[0])))?,
+                    false => deputy
+                        .call_warden(warden::OpenPeer(ends.other.into(), Fd(ends.other_fds[0])))?,
+                };
+                reply.map(Fd::arg).map_err(io::Error::from_raw_os_error)
             }
             // With `O_RDWR`, a write never raises `SIGPIPE`.
             _ => {
@@ -234,7 +234,7 @@ fn find_ends(current: &mut Current, fd: Fd) -> io::Result<Option<Ends>> {
     let mut reply = None;
     if !current.fds().has_sent()
         && !current.is_regular_file(fd)?
-        && let Ok(file) = checked(current.deputy().ask_warden(ENDS, 0, fd.arg())?).map(Fd::from_arg)
+        && let Ok(file) = current.deputy().call_warden(warden::StreamEnds(fd))?
     {
         reply = current.deputy().read_all(file.0)?.ok();
         current.close_at_home(file)?;

@@ -13,6 +13,7 @@ use crate::sys::seccomp::{Notification, Response};
 use crate::sys::{mem, stub, tracked};
 use crate::syscall::usage::{self, Elsewhere, Whose};
 use crate::wire::system_time::Account;
+use crate::wire::warden::Subject;
 
 /// Whose time process `pid` asks for.
 #[derive(Clone, Copy)]
@@ -28,7 +29,7 @@ pub struct HeldCall {
     pid: Pid,
 }
 
-/// An `AWAY_TIME` request of a host.
+/// A `RemoteTime` request of a host.
 #[derive(Clone, Copy)]
 pub struct HostQuery {
     pub call: Notification,
@@ -43,12 +44,11 @@ impl Query {
 }
 
 impl HostQuery {
-    /// `mode` selects process `of` (0), the guest's children (1), or its child `of` with descendants.
-    pub fn new(call: Notification, pid: Pid, mode: u32, of: Pid) -> HostQuery {
-        let whose = match mode {
-            0 => Whose::Of(of.0),
-            1 => Whose::Children,
-            _ => Whose::Waited,
+    pub(crate) fn about(call: Notification, pid: Pid, subject: Subject, of: Pid) -> HostQuery {
+        let whose = match subject {
+            Subject::Process => Whose::Of(of.0),
+            Subject::Children => Whose::Children,
+            Subject::Child => Whose::Waited,
         };
         let child = Some(of);
         HostQuery {

@@ -16,7 +16,7 @@ use crate::sys::poll::{self, Interest};
 use crate::sys::scheduling::Scheduling;
 use crate::sys::{limits, process, procfs, socket, tracked};
 use crate::wire::channel::PLACES;
-use crate::wire::ctl;
+use crate::wire::warden::{Fetches, Reuse};
 
 /// The fd limit divided by this is the number of hosts that are kept.
 const FDS_PER_HOST: usize = 64;
@@ -86,27 +86,34 @@ pub struct IdleHosts {
 }
 
 impl IdleHosts {
-    /// Serves `wire::ctl::VACANT`: keeps the host of an exiting guest.
-    pub fn add(&mut self, tree: &Tree, pid: Pid, mode: u32, value: u64) -> i64 {
+    /// Keeps the host of an exiting guest.
+    pub fn add(
+        &mut self,
+        tree: &Tree,
+        pid: Pid,
+        node: Ipv4Addr,
+        fd: Fd,
+        fetches: Fetches,
+    ) -> Reuse {
         if !Optimization::HostReuse.is_enabled() {
-            return ctl::NEVER;
+            return Reuse::Never;
         }
         self.free.retain(|host| !host.is_broken());
         if self.free.len() >= (limits::max_fds() / FDS_PER_HOST).clamp(1, MAX_IDLE) {
-            return ctl::NOT_NOW;
+            return Reuse::NotNow;
         }
         let kept = ProcessContext::of(tree, pid).and_then(|context| {
             self.free.push(IdleHost {
-                node: Ipv4Addr::from((value >> 32) as u32),
-                socket: tracked::copy_of_descriptor(pid.0, value as i32)?.into(),
+                node,
+                socket: tracked::copy_of_descriptor(pid.0, fd.0)?.into(),
                 previous: process::pidfd_open(pid.0)?,
                 context,
-                fetches: matches!(mode, ctl::FETCHES | ctl::FETCHES_PROGRAMS),
+                fetches: fetches != Fetches::Nothing,
             });
-            Ok(ctl::KEPT)
+            Ok(Reuse::Kept)
         });
         kept.inspect_err(|error| log::debug!("cannot keep the host of {pid} for reuse: {error}"))
-            .unwrap_or(ctl::NOT_NOW)
+            .unwrap_or(Reuse::NotNow)
     }
 
     /// Takes a host on `node` that suits `pid` and passes `test`.

@@ -44,7 +44,6 @@ use crate::sys::status::{EVENT_EXEC, EVENT_STOP, Status};
 use crate::sys::{mem, process, stub, tracked};
 use crate::wire::channel::{ANSWER_LEN, KIND_REPLY};
 use crate::wire::control::Outcome;
-use crate::wire::ctl;
 
 /// A channel to a host, and how the deputy will use it.
 struct Channel {
@@ -54,7 +53,7 @@ struct Channel {
     stub_base: u64,
     /// What the stub prints if the channel breaks.
     lost_message: String,
-    /// Whether the host fetches pages on demand (`wire::ctl::FETCHES`).
+    /// Whether the host fetches pages on demand.
     fetches: bool,
 }
 
@@ -143,7 +142,7 @@ impl Execs {
         call: &Notification,
         pid: Pid,
         fd: Fd,
-        mode: u32,
+        fetches: bool,
     ) -> Response {
         if matches!(self.stage(pid), Some(ExecStage::Awaited)) {
             // The request was restarted after a signal.
@@ -152,7 +151,7 @@ impl Execs {
         if tree.is(pid, Process::is_busy) || call.pid != pid.0 {
             return Response::Error(EBUSY);
         }
-        Channel::of_deputy(pid, fd, call.ip, mode == ctl::FETCHES)
+        Channel::of_deputy(pid, fd, call.ip, fetches)
             .and_then(|channel| self.begin(pid, channel, None))
             .inspect_err(|error| log::debug!("{pid} executes its program here: {error}"))
             .map_or(Response::Error(EBUSY), |()| Response::Value(0))

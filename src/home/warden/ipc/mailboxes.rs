@@ -57,7 +57,7 @@ pub struct Scan {
 }
 
 impl Mailboxes {
-    /// Serves `MAIL_PLUG`: installs a placeholder in the deputy and returns its fd.
+    /// Installs a placeholder in the deputy and returns its fd.
     pub fn create(
         &mut self,
         call: &Notification,
@@ -74,9 +74,14 @@ impl Mailboxes {
         Ok(fd)
     }
 
-    /// Serves `MAIL_FILL`, which sets the readiness of a placeholder.
-    pub fn fill(&mut self, pid: Pid, value: u64) -> io::Result<i32> {
-        let (fd, bytes, generation) = (value as i32, (value >> 32) as u16, (value >> 48) as u16);
+    /// Sets the readiness of a placeholder.
+    pub(crate) fn set_level(
+        &mut self,
+        pid: Pid,
+        Fd(fd): Fd,
+        bytes: u16,
+        generation: u16,
+    ) -> io::Result<i32> {
         let inode = plug::inode(&procfs::descriptor(pid.0, fd)?)
             .filter(|inode| {
                 self.placeholders.contains_key(inode) && usize::from(bytes) <= plug::FULL
@@ -86,18 +91,17 @@ impl Mailboxes {
         plug::fill(pid.0, fd, bytes.into(), false).map(|()| 0)
     }
 
-    /// Serves `MAIL_PARK`: gives the deputy a file for its mailbox state, or (mode 1) discards it.
-    pub fn park(
+    pub(crate) fn discard_parked(&mut self, pid: Pid) {
+        self.parked.remove(&pid);
+    }
+
+    /// Gives the deputy a file for its mailbox state.
+    pub(crate) fn create_parked(
         &mut self,
         call: &Notification,
         listener: &Notifications,
         pid: Pid,
-        mode: u32,
     ) -> io::Result<i32> {
-        if mode == 1 {
-            self.parked.remove(&pid);
-            return Ok(0);
-        }
         let file = unix::memfd(c"mos-mail")?;
         let fd = listener.add_fd(call.id, file.as_fd())?;
         self.parked.insert(pid, file);

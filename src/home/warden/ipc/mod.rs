@@ -10,4 +10,5 @@ mod peers;
 mod streams;
 
 pub use self::mailboxes::{Lookup, Mailboxes};
+pub(super) use self::peers::duplicate_peer;
 pub use self::streams::{BridgeId, Streams};

@@ -18,7 +18,7 @@ use crate::wire::bridge::{Invitation, far_number, is_far};
 use crate::wire::client::Client;
 use crate::wire::codec;
 use crate::wire::control::ToMosd;
-use crate::wire::ctl::{self, ToHost};
+use crate::wire::ctl::ToHost;
 use crate::wire::frame::write_frame;
 use crate::wire::mail::Doorway;
 use crate::wire::node::Opening;
@@ -38,24 +38,20 @@ impl Streams {
         all.map(|(id, bridge)| (*id, bridge.control.as_raw_fd()))
     }
 
-    /// Serves `ENDS`, `BRIDGE` and `OTHER_END` of `wire::ctl`. Returns the file for the deputy.
-    pub fn open(&self, pid: Pid, name: &str, value: u64) -> io::Result<OwnedFd> {
-        let (high, fd) = (value >> 32, Fd::from_arg(value));
-        match name {
-            ctl::ENDS => {
-                let ends = peers::ends(pid, fd).ok_or(ErrorKind::NotFound)?;
-                let mut file = unix::memfd(c"mos-ends")?;
-                file.write_all(&codec::encode(&ends))?;
-                Ok(file.into())
-            }
-            ctl::BRIDGE => {
-                let mut all = self.bridges.iter();
-                let found = all.find(|((owner, key), _)| *owner == pid && key >> 32 == high);
-                let (_, bridge) = found.ok_or(ErrorKind::NotFound)?;
-                bridge.claim(tracked::copy_of_descriptor(pid.0, fd.0)?)
-            }
-            _ => peers::duplicate_peer(pid, Pid::from_arg(high), fd),
-        }
+    /// Returns a file that describes both ends of a pipe or socket.
+    pub fn describe_ends(pid: Pid, fd: Fd) -> io::Result<OwnedFd> {
+        let ends = peers::ends(pid, fd).ok_or(ErrorKind::NotFound)?;
+        let mut file = unix::memfd(c"mos-ends")?;
+        file.write_all(&codec::encode(&ends))?;
+        Ok(file.into())
+    }
+
+    /// Returns the handle of the bridge whose key has this upper half.
+    pub fn claim_bridge(&self, pid: Pid, upper_key: u64, fd: Fd) -> io::Result<OwnedFd> {
+        let mut all = self.bridges.iter();
+        let found = all.find(|((owner, key), _)| *owner == pid && key >> 32 == upper_key);
+        let (_, bridge) = found.ok_or(ErrorKind::NotFound)?;
+        bridge.claim(tracked::copy_of_descriptor(pid.0, fd.0)?)
     }
 
     /// Routes a note to any process. Returns the message to send to a host of this job, if any.

@@ -3,7 +3,6 @@
 use std::net::Ipv4Addr;
 use std::time::Instant;
 
-use crate::home::program::Announcement;
 use crate::home::warden::Warden;
 use crate::home::warden::link::RESTART;
 use crate::home::warden::placement::slots::Siblings;
@@ -14,6 +13,7 @@ use crate::sys::seccomp::{Notification, Response};
 use crate::sys::{abi, procfs, stub};
 use crate::wire::control::{Forecast, ToMosd};
 use crate::wire::hints::Worker;
+use crate::wire::warden::Announcement;
 
 /// What the kernel would reply. Any other result would pass for an fd.
 const DONE: Response = Response::Error(abi::ENOENT);
@@ -32,21 +32,18 @@ impl Warden {
         &mut self,
         call: &Notification,
         pid: Pid,
-        value: u64,
+        what: Announcement,
     ) -> Option<Response> {
-        if let Some(what) = Announcement::of(value) {
-            self.summarize(|it| it.on_announcement(pid, what));
-        }
-        if Announcement::of(value) == Some(Announcement::Survive) {
+        self.summarize(|it| it.on_announcement(pid, what));
+        if what == Announcement::Survive {
             self.survivors.imply();
         }
-        let (Some(sampler), Some(what)) = (self.placement.sampler(), Announcement::of(value))
-        else {
+        let Some(sampler) = self.placement.sampler() else {
             return Some(DONE);
         };
         match what {
             Announcement::Job => sampler.expect_workers(),
-            Announcement::Survive => {}
+            Announcement::Survive | Announcement::Unknown => {}
             Announcement::Parent => sampler.on_pool(pid),
             Announcement::Helper => {
                 sampler.on_helper(pid);

@@ -11,11 +11,12 @@ use crate::home::warden::memory::Journals;
 use crate::home::warden::outage::tell_user;
 use crate::home::warden::placement::Renewal;
 use crate::home::warden::tree::Request;
-use crate::image::store::journal::{self, Cost, Usage};
+use crate::image::store::journal;
 use crate::sys::ids::Pid;
 use crate::sys::{locks, process, procfs, tracked};
 use crate::wire::control::Target;
 use crate::wire::events::{Change, Event};
+use crate::wire::warden::{self, Word};
 
 impl Warden {
     pub(crate) fn create_journal(&mut self, pid: Pid) -> io::Result<File> {
@@ -24,56 +25,46 @@ impl Warden {
         })
     }
 
-    pub(crate) fn on_journal_request(
-        &mut self,
-        pid: Pid,
-        name: &str,
-        mode: u32,
-        value: u64,
-    ) -> i64 {
-        match name {
-            journal::RECOVER => {
+    /// Returns the encoded reply, or `None` for a request about something else.
+    pub(crate) fn on_journal_request(&mut self, pid: Pid, request: warden::Request) -> Option<u64> {
+        use warden::Request::*;
+        Some(match request {
+            Recover => {
                 self.recover(pid);
                 0
             }
-            journal::FORKS => 1,
-            journal::BUDGET => {
-                let (now, wanted) = (Instant::now(), Cost::unpack(value));
-                self.point_budget.lend(now, wanted, mode == 1).pack() as i64
+            RecoversForks => true.pack(),
+            TakeBudget(cost, leaves_reserve) => {
+                let now = Instant::now();
+                self.point_budget.lend(now, cost, leaves_reserve).pack()
             }
-            journal::CPU_DELAY => {
+            CpuDelay => {
                 let tid = process::gettid();
                 let (_, wait_ns) = procfs::schedule(tid).unwrap_or_default();
                 let timeslices = procfs::turns(tid).unwrap_or(0);
-                self.point_budget.cpu_delay(wait_ns, timeslices).as_micros() as i64
+                self.point_budget.cpu_delay(wait_ns, timeslices).as_micros() as u64
             }
-            journal::USAGE => {
+            ReportUsage(usage) => {
                 let summary = self.summary.as_mut().filter(|it| it.is_explicit());
-                summary
-                    .map(|it| it.protection.add(Usage::unpack(value)))
-                    .is_some()
-                    .into()
+                summary.map(|it| it.protection.add(usage)).is_some().pack()
             }
-            journal::REOPENS => reopen_flags(pid, value as i32).map_or(-1, i64::from),
-            journal::ON_TERMINAL => self.tree.stderr().is_terminal_session(value as i32).into(),
-            journal::SPACE => {
+            ReopenFlags(fd) => reopen_flags(pid, fd.0).map_or(-1, i64::from).pack(),
+            IsJobTerminal(id) => self.tree.stderr().is_terminal_session(id as i32).pack(),
+            JournalMayGrow(fd) => {
                 let room = || self.memory.room(&self.tree, pid);
-                self.journals
-                    .may_grow(pid, value, room)
-                    .unwrap_or(true)
-                    .into()
+                let may_grow = self.journals.may_grow(pid, fd.arg(), room);
+                may_grow.unwrap_or(true).pack()
             }
-            journal::FITS => Protection::of(pid.0)
+            FitsAtHome => Protection::of(pid.0)
                 .is_some_and(|it| self.has_ample_room(pid, it.size))
-                .into(),
-            _ => self
-                .tree
-                .get(pid)
-                .and_then(|it| self.survivors.mode(it))
-                .map_or(0, |it| {
-                    it as i64 | value as i64 & self.pools.workers.role_flag(pid)
-                }),
-        }
+                .pack(),
+            GetProtection(known_roles) => {
+                let mode = self.tree.get(pid).and_then(|it| self.survivors.mode(it));
+                let roles = known_roles & self.pools.workers.role_flag(pid);
+                warden::Protection { mode, roles }.pack()
+            }
+            _ => return None,
+        })
     }
 
     pub(crate) fn check_journals(&mut self) {

@@ -10,7 +10,8 @@ use crate::home::warden::mm::Writer;
 use crate::home::warden::tree::caller;
 use crate::sys::seccomp::{Notification, Response};
 use crate::sys::{mem, stub};
-use crate::wire::ctl_ext::{DELAYS_WRITERS, Guard, ToHostExt};
+use crate::wire::ctl_ext::{Guard, ToHostExt};
+use crate::wire::warden::{Call, DelaysWriters};
 
 /// Longer than the path of the query.
 const MAX_NAME: usize = 64;
@@ -26,7 +27,8 @@ impl Warden {
         let Some(pid) = caller(call) else {
             return Some(Response::Continue);
         };
-        let is_query = |path: Vec<u8>| interface::name_of(&path, pid.0) == Some(DELAYS_WRITERS);
+        let is_query =
+            |path: Vec<u8>| interface::name_of(&path, pid.0) == Some(DelaysWriters::NAME);
         if stub::is_inside(call.ip)
             && mem::read_string(call.pid, path, MAX_NAME).is_ok_and(is_query)
         {

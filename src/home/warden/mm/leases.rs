@@ -232,16 +232,15 @@ impl FileLeases {
     }
 
     /// Returns the version of a file that a guest is about to map, or 0 if it may not be copied.
-    /// `value` is the fd, and may have [`WATCHED`].
     pub fn acquire_for_guest(
         &mut self,
         tree: &Tree,
         pid: Pid,
-        value: u64,
+        fd: Fd,
+        knows_watches: bool,
         is_shared: bool,
         limit: usize,
     ) -> i64 {
-        let (fd, knows_watches) = (Fd::from_arg(value), value as i64 & WATCHED != 0);
         let mut held = self.by_process.remove(&pid).unwrap_or_default();
         let version = MappedFile::of_fd(pid, fd, is_shared).and_then(|mapped| {
             let may_differ = writers::may_change_unseen(&mapped.file);

@@ -13,21 +13,7 @@ use crate::home::warden::tree::children_of;
 use crate::sys::ids::Pid;
 use crate::sys::procfs;
 use crate::sys::seccomp::Response;
-
-/// Fails with `EAGAIN` if a pool must not start all of its workers yet, and otherwise with `EEXIST`
-/// (`applets/workers/_mos_warden.py`).
-pub(super) const ADMIT: &str = "mosadmit";
-/// The mode is a count, 22 bits for a worker's pid, and three bits for one of the next requests
-/// (`applets/workers/_mos_warden.py`). Fails with `EOWNERDEAD` if the worker was lost and may be replaced.
-pub(super) const WORKER: &str = "mosworker";
-const EXEMPT: u64 = 0;
-const REVOKE: u64 = 1;
-const WATCH: u64 = 2;
-const REPEATED: u64 = 3;
-const ASK: u64 = 4;
-const NEW: u64 = 5;
-const FLUSHES: u64 = 6;
-const PID_MASK: u64 = (1 << 22) - 1;
+use crate::wire::warden::WorkerOp;
 
 #[derive(Default)]
 pub(super) struct Pools {
@@ -37,36 +23,35 @@ pub(super) struct Pools {
 }
 
 impl Pools {
-    /// Also returns whether the caller has repeated a task.
-    pub(super) fn on_worker_request(&mut self, value: u64) -> (Response, bool) {
-        let (worker, request) = (Pid::from_arg(value >> 3 & PID_MASK), value & 7);
-        match request {
-            EXEMPT => self.workers.set_role(worker, Role::Exempt),
-            REVOKE => self.workers.set_role(worker, Role::Plain),
-            WATCH => self.workers.set_role(worker, Role::Watched),
-            NEW => self.workers.set_role(worker, Role::New),
-            FLUSHES => (self.workers).set_flushed_files(worker, (value >> 25) as usize),
+    pub(super) fn on_worker_request(&mut self, op: WorkerOp, worker: Pid, count: u64) -> Response {
+        match op {
+            WorkerOp::Exempt => self.workers.set_role(worker, Role::Exempt),
+            WorkerOp::Revoke => self.workers.set_role(worker, Role::Plain),
+            WorkerOp::Watch => self.workers.set_role(worker, Role::Watched),
+            WorkerOp::New => self.workers.set_role(worker, Role::New),
+            WorkerOp::Flushes => self.workers.set_flushed_files(worker, count as usize),
             _ => {}
         }
-        if request != REPEATED && request != ASK {
+        if op != WorkerOp::Repeated && op != WorkerOp::Ask {
             self.creations.forget(worker);
         }
         let errno = match self.workers.is_replaced(worker) {
             true => libc::EOWNERDEAD,
             false => libc::EEXIST,
         };
-        (Response::Error(errno), request == REPEATED)
+        Response::Error(errno)
     }
 
     pub(super) fn admit(
         &mut self,
         pid: Pid,
-        value: u64,
+        percent: u32,
+        stalled_seconds: u32,
         remote_ns: impl Fn(Pid) -> u64,
     ) -> Response {
         let request = Request {
-            percent: value as u8 as u32,
-            stalled_seconds: value as u32 >> 8,
+            percent,
+            stalled_seconds,
         };
         self.admission
             .retain(|it| procfs::stat(it.0).is_ok_and(|it| !it.exiting));

@@ -5,6 +5,7 @@
 //! is no per-process state here.
 
 mod messages;
+mod requests;
 pub mod supervisor;
 mod syscalls;
 mod timers;

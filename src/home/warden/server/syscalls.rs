@@ -1,44 +1,27 @@
 //! Dispatches seccomp notifications. A handler returns `None` if it replies itself, now or later.
 
-use std::ffi::OsString;
 use std::io;
-use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
-use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::FileExt;
 
-use crate::config::Disabled;
 use crate::home::filter;
 use crate::home::interface::{self, Ask, Wanted};
-use crate::home::program::Announcement;
-use crate::home::summary::{self, SYS_PTRACE};
-use crate::home::warden::cputime::HostQuery;
-use crate::home::warden::fs::{PendingWrite, is_private_path, may_lend};
-use crate::home::warden::lifecycle::Reporter;
+use crate::home::summary::SYS_PTRACE;
+use crate::home::warden::Warden;
+use crate::home::warden::fs::{PendingWrite, is_private_path};
 use crate::home::warden::link::{nodes, response};
 use crate::home::warden::migration::{admission, yama};
 use crate::home::warden::tree::{Process, caller};
-use crate::home::warden::{Warden, mm, pools};
-use crate::image::store::journal;
 use crate::mail::names;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::seccomp::{Notification, Response};
-use crate::sys::sharers::is_sole_owner;
-use crate::sys::{abi, locks, mem, optional, procfs, stub, tracked, unix};
+use crate::sys::{abi, mem, optional, procfs, stub, tracked, unix};
 use crate::syscall::{GROWING, strict, table};
-use crate::wire::control::{After, Target, ToMosd};
-use crate::wire::ctl_ext::{EXPIRE_PARENT, PEAK_ARGUMENT, PEAK_MEMORY};
-use crate::wire::mail::Plug;
-use crate::wire::system_time::Account;
-use crate::wire::{ctl, tasks};
+use crate::wire::control::{After, Target};
+use crate::wire::warden::{self, Request, WorkerOp};
 
 /// Longer paths do not belong to the program interface.
 pub(super) const MAX_NAME: usize = 64;
-
-/// What a stub opens before it kills a process that cannot continue (`sys/stub/life.s`).
-const LOST: &str = "lost";
-/// Fails with `EOWNERDEAD` if the mode is the pid of a lost process (`applets/workers/losses.py`).
-const WAS_LOST: &str = "moslost";
 
 /// An open(2) of a name of the program interface.
 #[derive(Clone, Copy)]
@@ -49,30 +32,6 @@ struct Open<'a> {
     mode: u32,
     value: u64,
 }
-
-/// Requests of hosts that are slow or have side effects. Those that start a program are absent:
-/// they need to trace the caller, and recognize a repetition themselves.
-const HELD_HOST_REQUESTS: [&str; 19] = [
-    journal::FOLLOWED,
-    ctl::AWAY_TIME,
-    ctl::USED,
-    ctl::LEGACY,
-    ctl::ADDRESS_OF,
-    ctl::HAS_ALONE,
-    ctl::UNLOCKED,
-    ctl::COPY_SHARED,
-    ctl::COPY_PRIVATE,
-    ctl::RELEASE_UNMAPPED,
-    ctl::LENDS,
-    ctl::MAIL_PLUG,
-    ctl::MAIL_FILL,
-    ctl::MAIL_PARK,
-    ctl::ENDS,
-    ctl::OTHER_END,
-    ctl::BRIDGE,
-    ctl::ONLOOKERS,
-    ctl::VACANT,
-];
 
 impl Open<'_> {
     /// Whether [`Warden::apply_setting`] knows the name.
@@ -219,51 +178,7 @@ impl Warden {
                 mode: (flags & 3) as u32,
                 value,
             };
-            return match stub::is_inside(call.ip) {
-                true if name == LOST => {
-                    self.record_loss(pid);
-                    Some(Response::Error(abi::ENOENT))
-                }
-                _ if name == pools::ADMIT => Some(
-                    self.pools
-                        .admit(pid, value, |it| self.cpu_times.remote_ns(it)),
-                ),
-                _ if name == pools::WORKER => {
-                    let (response, is_repeated) = self.pools.on_worker_request(value);
-                    self.summarize(|it| it.repeated_tasks += u64::from(is_repeated));
-                    Some(response)
-                }
-                true if name == tasks::BEFORE_CREATION => {
-                    let file = address + path.len() as u64 + 1;
-                    let file = mem::read_string(call.pid, file, libc::PATH_MAX as usize);
-                    let file = OsString::from_vec(file.unwrap_or_default());
-                    (self.pools.creations).before_open(pid, Fd::from_arg(value), file.as_ref());
-                    Some(Response::Error(abi::ENOENT))
-                }
-                true if name == tasks::AFTER_CREATION => {
-                    self.pools.creations.after_open(pid);
-                    Some(Response::Error(abi::ENOENT))
-                }
-                true if name == tasks::REPORT => {
-                    self.pools.creations.forget(pid);
-                    let channel = self
-                        .pools
-                        .workers
-                        .on_report(pid, tasks::Report::unpack(value));
-                    Some(channel.map_or(Response::Error(abi::ENOENT), |it| returns(it.0)))
-                }
-                _ if name == WAS_LOST => match self.losses.contains(Pid::from_arg(value)) {
-                    true => Some(Response::Error(libc::EOWNERDEAD)),
-                    false => Some(Response::Error(abi::ENOENT)),
-                },
-                true => {
-                    if matches!(name, ctl::USED | ctl::VACANT) {
-                        self.before_remote_exit(pid);
-                    }
-                    self.on_deputy_request(call, open)
-                }
-                false => self.on_interface(call, open),
-            };
+            return self.on_pseudo_file(call, open, address + path.len() as u64 + 1);
         }
         if names::parse(&path).is_some() {
             self.locate(pid, call);
@@ -277,184 +192,78 @@ impl Warden {
         Some(Response::Continue)
     }
 
-    /// Serves the names of `wire::ctl`, which hosts open through their deputies.
-    fn on_deputy_request(&mut self, call: &Notification, open: Open<'_>) -> Option<Response> {
-        let Open {
-            pid,
-            name,
-            mode,
-            value,
-        } = open;
-        if HELD_HOST_REQUESTS.contains(&name) || Account::parse(name).is_some() {
-            self.listener.hold(call, name, mode, value)?;
+    /// `text` is the address after the NUL of the path.
+    fn on_pseudo_file(
+        &mut self,
+        call: &Notification,
+        open: Open<'_>,
+        text: u64,
+    ) -> Option<Response> {
+        let (pid, words) = (open.pid, [open.mode.into(), open.value, call.args[4]]);
+        let request = Request::decode(&warden::Open::new(open.name, words));
+        if let Some(request) = request.filter(|_| stub::is_inside(call.ip)) {
+            if matches!(request, Request::ExitUsage(..) | Request::OfferHost(..)) {
+                self.before_remote_exit(pid);
+            }
+            if request.needs_hold() {
+                self.listener.hold(call, open.name, open.mode, open.value)?;
+            }
+            match self.on_deputy_request(call, pid, request, text)? {
+                Response::Continue => {}
+                response => return Some(response),
+            }
         }
-        let (fd, node) = (Fd::from_arg(value), Ipv4Addr::from(value as u32));
-        Some(match name {
-            ctl::AWAY_TIME => {
-                self.on_time_query(HostQuery::new(*call, pid, mode, Pid::from_arg(value)))?
+        Some(match request {
+            Some(Request::AdmitPool(percent, stalled)) => {
+                (self.pools).admit(pid, percent, stalled, |it| self.cpu_times.remote_ns(it))
             }
-            ctl::USED => {
-                self.record_cpu_time(pid, value, Reporter::Deputy(pid, call));
-                self.cpu_times
-                    .record_peaks(pid, call.args[PEAK_ARGUMENT], 0);
-                returns(0)
+            Some(Request::Worker(op, worker, count)) => {
+                let response = self.pools.on_worker_request(op, worker, count);
+                self.summarize(|it| it.repeated_tasks += u64::from(op == WorkerOp::Repeated));
+                response
             }
-            PEAK_MEMORY => {
-                let asked = HostQuery::new(*call, pid, mode, Pid::from_arg(value));
-                returns(self.cpu_times.remote_peak(asked.query) as i64)
-            }
-            ctl::LEGACY => self.on_child_time(call, pid, value),
-            ctl::ADDRESS_OF => returns(u32::from(nodes::address(node))),
-            ctl::HAS_ALONE => returns(is_sole_owner(pid, fd)),
-            ctl::UNLOCKED => returns(locks::is_unlocked(pid.0)),
-            ctl::COPY_SHARED | ctl::COPY_PRIVATE | ctl::RELEASE_UNMAPPED | ctl::RELEASE_ALL => {
-                self.locate(pid, call);
-                returns(self.on_lease_request(pid, name, value))
-            }
-            ctl::LENDS if self.storage.as_ref().is_some_and(|it| it.has(pid.0, fd.0)) => {
-                self.refresh();
-                let lent = may_lend(&self.tree, pid, fd);
-                returns(if lent { ctl::LENT } else { ctl::STAYS })
-            }
-            ctl::LENDS => returns(0),
-            ctl::MAIL_PLUG | ctl::MAIL_FILL | ctl::MAIL_PARK => {
-                response(self.on_mailbox_request(call, open), abi::EMFILE)
-            }
-            ctl::ENDS | ctl::OTHER_END | ctl::BRIDGE => {
-                self.return_file(call, self.streams.open(pid, name, value))
-            }
-            journal::CREATE => {
-                self.listener.hold(call, name, mode, value)?;
-                let file = self.create_journal(pid);
-                self.return_file(call, file)
-            }
-            _ if journal::QUERIES.contains(&name) => {
-                returns(self.on_journal_request(pid, name, mode, value))
-            }
-            journal::FOLLOWED => {
-                self.refresh_active();
-                returns(self.followers.is_followed(&self.tree, pid, fd, mode == 1))
-            }
-            EXPIRE_PARENT if value == 1 => returns(self.expire_leases_of_parent(pid)),
-            ctl::DEVICE => mm::lend_device(call, &self.listener),
-            ctl::ONLOOKERS => {
-                self.locate(pid, call);
-                match self.movers.has(pid) {
-                    true => returns(0),
-                    false => returns(self.readers.watch(&self.tree, pid, call.ip, fd)),
-                }
-            }
-            ctl::WHOLE => returns(self.placement.is_whole_script(pid)),
-            ctl::DISABLED => returns(Disabled::current().unwrap_or_default().0),
-            ctl::VACANT if !self.placement.is_enabled() => returns(ctl::NEVER),
-            // Only new programs reuse hosts, so those of a pool would accumulate.
-            ctl::VACANT if self.placement.is_brief_worker(pid) => returns(ctl::NOT_NOW),
-            ctl::VACANT => returns(self.idle_hosts.add(&self.tree, pid, mode, value)),
-            ctl::SUCCEEDS if value == 0 => {
-                self.execs.cancel(pid);
-                returns(0)
-            }
-            ctl::SUCCEEDS => self
-                .execs
-                .begin_on_own_host(&self.tree, call, pid, fd, mode),
-            ctl::EXECUTES if value == 0 => {
-                self.cancel_start(pid);
-                returns(0)
-            }
-            ctl::EXECUTES => self.start_program(call, pid, node)?,
-            _ => match Account::parse(name) {
-                Some(account) => self.accounting().system_time(pid, account, value),
-                None => self.on_interface(call, open)?,
+            Some(Request::WasLost(other)) => match self.losses.contains(other) {
+                true => Response::Error(libc::EOWNERDEAD),
+                false => Response::Error(abi::ENOENT),
             },
+            Some(Request::KeepsNode) if open.mode == 0 => returns(self.tree.keeps_node(pid)),
+            _ => self.on_interface(call, open, request)?,
         })
     }
 
-    fn on_lease_request(&mut self, pid: Pid, name: &str, value: u64) -> i64 {
-        self.leases.on_host_request(pid);
-        let reply = match name {
-            ctl::RELEASE_ALL => {
-                self.leases.release(pid);
-                0
-            }
-            ctl::RELEASE_UNMAPPED => {
-                self.leases.release_unmapped(pid);
-                self.leases.has(pid).into()
-            }
-            _ if !self.tree.contains(pid) => 0,
-            _ => {
-                let (is_shared, limit) = (name == ctl::COPY_SHARED, self.max_leases());
-                self.check_soon(pid);
-                self.leases
-                    .acquire_for_guest(&self.tree, pid, value, is_shared, limit)
-            }
-        };
-        self.leases.report_changes(&mut self.mosd);
-        reply
-    }
-
-    /// Records the CPU time of exited children. The reply says whether each must be reported separately.
-    fn on_child_time(&mut self, call: &Notification, parent: Pid, value: u64) -> Response {
-        let child = Pid::from_arg(value >> ctl::LEGACY_BITS);
-        let ns = value % (1 << ctl::LEGACY_BITS);
-        if child == Pid(0) && ns > 0 {
-            self.accounting().add_children(parent, ns);
-            self.cpu_times
-                .record_peaks(parent, 0, call.args[PEAK_ARGUMENT]);
-            self.attribute_time(parent, ns, Reporter::Deputy(parent, call));
-        } else if procfs::stat(child.0).is_ok_and(|stat| stat.ppid == parent.0) {
-            self.record_cpu_time(child, ns, Reporter::Deputy(parent, call));
-            self.cpu_times
-                .record_peaks(child, call.args[PEAK_ARGUMENT], 0);
-        }
-        returns(self.placement.is_enabled())
-    }
-
-    fn on_mailbox_request(&mut self, call: &Notification, open: Open<'_>) -> io::Result<i32> {
-        let Open { pid, value, .. } = open;
-        self.register(pid);
-        let (mailboxes, listener) = (&mut self.mailboxes, &self.listener);
-        match (open.name, open.mode) {
-            (ctl::MAIL_PLUG, 1) => mailboxes.create(call, listener, Plug::To(value.into())),
-            (ctl::MAIL_PLUG, _) => mailboxes
-                .create(call, listener, Plug::Mailbox(pid.0))
-                .inspect(|_| self.mosd.send(&ToMosd::Mailbox { pid: pid.0 })),
-            (ctl::MAIL_FILL, _) => mailboxes.fill(pid, value),
-            (_, mode) => mailboxes.park(call, listener, pid, mode),
-        }
-    }
-
     /// Serves the program interface in `/proc/self`.
-    fn on_interface(&mut self, call: &Notification, open: Open<'_>) -> Option<Response> {
+    fn on_interface(
+        &mut self,
+        call: &Notification,
+        open: Open<'_>,
+        request: Option<Request>,
+    ) -> Option<Response> {
         let Open {
             pid,
             name,
             mode,
             value,
         } = open;
-        if name == "moskeepnode" && mode == 0 {
-            return Some(returns(self.tree.keeps_node(pid)));
-        }
         self.locate(pid, call);
-        Some(match name {
+        Some(match request {
             // The kernel reports that the name does not exist.
             _ if name != interface::INSIDE && self.tree.is(pid, Process::is_native) => {
                 Response::Continue
             }
-            "in_cluster" if mode == 0 => returns(nodes::in_cluster(value as u32)),
-            "in_cluster" => Response::Error(abi::EINVAL),
-            interface::PRIVATE => {
+            None if name == "in_cluster" && mode == 0 => returns(nodes::in_cluster(value as u32)),
+            None if name == "in_cluster" => Response::Error(abi::EINVAL),
+            Some(Request::IsPrivate(path)) => {
                 let storage = self.storage.as_ref();
-                returns(storage.is_some_and(|it| is_private_path(it, pid, value)))
+                returns(storage.is_some_and(|it| is_private_path(it, pid, path)))
             }
-            summary::Request::NAME => self.begin_summary(pid, value),
-            summary::TASKS => {
-                self.summarize(|it| it.on_finished_tasks(value as u32));
+            Some(Request::BeginSummary(text)) => self.begin_summary(pid, text),
+            Some(Request::TasksFinished(count)) => {
+                self.summarize(|it| it.on_finished_tasks(count));
                 Response::Error(libc::EEXIST)
             }
-            Announcement::NAME => self.on_announcement(call, pid, value)?,
-            "mosstart" | "mosstartf" => {
-                self.on_nested_mosrun(call, pid, (value as u32).into(), name == "mosstartf")?
-            }
+            Some(Request::Announce(what)) => self.on_announcement(call, pid, what)?,
+            Some(Request::StartOn(node)) => self.on_nested_mosrun(call, pid, node, false)?,
+            Some(Request::TryStartOn(node)) => self.on_nested_mosrun(call, pid, node, true)?,
             _ => {
                 if open.is_setting() && self.tree.contains(pid) {
                     self.listener.hold(call, name, mode, value)?;
@@ -533,7 +342,7 @@ impl Warden {
     }
 
     /// Makes an open(2) return `file`.
-    fn return_file(&self, call: &Notification, file: io::Result<impl AsFd>) -> Response {
+    pub(super) fn return_file(&self, call: &Notification, file: io::Result<impl AsFd>) -> Response {
         let fd = file.and_then(|file| self.listener.add_fd(call.id, file.as_fd()));
         response(fd, abi::EPERM)
     }

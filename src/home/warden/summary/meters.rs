@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use super::home_time::Reading;
 use super::unused::{BUSY, FULL, Link, Period, Use};
-use crate::home::program::Announcement;
 use crate::home::warden::link::HostId;
 use crate::home::warden::tree::{Process, Tree};
 use crate::sys::ids::Pid;
 use crate::sys::run_times::RunTimes;
 use crate::sys::{affinity, load};
+use crate::wire::warden::Announcement;
 
 /// Within one machine, a shorter round trip is a delay of the scheduler.
 const MIN_LOOPBACK_DELAY: Duration = Duration::from_millis(10);

@@ -47,7 +47,6 @@ use self::terminal::Terminal;
 use self::timeline::{Activity, Loss, Timeline};
 use self::traffic::Traffic;
 use self::unused::Unused;
-use crate::home::program::Announcement;
 use crate::home::summary::Request;
 use crate::home::warden::link::HostId;
 use crate::sys::cgroup::Cgroups;
@@ -57,6 +56,7 @@ use crate::sys::tcp_counters::TcpCounters;
 use crate::sys::{mem, process, tracked};
 use crate::wire::control::Outcome;
 use crate::wire::ctl_ext::Resident;
+use crate::wire::warden::Announcement;
 
 const MAX_NOTES: usize = 8;
 

@@ -1,6 +1,5 @@
-//! The journal of a protected process, and what its host asks the warden.
+//! The journal of a protected process.
 
-mod cost;
 mod records;
 
 use std::fs::File;
@@ -9,70 +8,18 @@ use std::os::unix::fs::FileExt;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::cost::{Cost, Usage};
 pub(crate) use self::records::{Reader, Writer};
 use crate::image::Meta;
 use crate::image::format::ranges::{self, Range};
 use crate::sys::stub::stage::journal::{FIRST_RECORD, MAX_REPLY};
 use crate::syscall::saved::SavedRequest;
 use crate::wire::codec;
+pub(crate) use crate::wire::warden::{Cost, Mode, Usage};
 
-/// Names that a deputy opens to ask the warden for a journal, and for its recovery.
-pub(crate) const CREATE: &str = "mosjournal";
-pub(crate) const RECOVER: &str = "mosrecover";
-/// Names of queries: the [`Mode`], whether the journal with a given fd may grow, whether home has
-/// memory for the process, and whether it supports [`Effect::Fork`].
-pub(crate) const MODE: &str = "mosprotect";
-pub(crate) const SPACE: &str = "mosspace";
-pub(crate) const FITS: &str = "mosfits";
-pub(crate) const FORKS: &str = "mosforks";
-/// Whether the job reads the file behind an fd. Mode 1 says that a recovery would not truncate it yet.
-pub(crate) const FOLLOWED: &str = "mosfollowed";
-/// Takes a packed [`Cost`] from the job's budget, and returns the part that is granted. Mode 1 leaves
-/// a reserve. A warden that answers has stubs and movers that know every record and reply.
-pub(crate) const BUDGET: &str = "mosbudget";
-/// How many microseconds a process at home has recently waited for each timeslice.
-pub(crate) const CPU_DELAY: &str = "moscpudelay";
-/// Reports a packed [`Usage`]. The result is 1 if further reports are wanted.
-pub(crate) const USAGE: &str = "mosusage";
-/// The flags with which a recovery could open the file behind an fd again, after a close.
-pub(crate) const REOPENS: &str = "mosreopens";
-/// Whether the job was started in this session, and on its controlling terminal.
-pub(crate) const ON_TERMINAL: &str = "mosterminal";
-/// The requests whose reply is a number, and that may be repeated.
-pub(crate) const QUERIES: [&str; 10] = [
-    RECOVER,
-    MODE,
-    SPACE,
-    FITS,
-    FORKS,
-    BUDGET,
-    CPU_DELAY,
-    USAGE,
-    REOPENS,
-    ON_TERMINAL,
-];
 /// Why a process is unprotected for a moment.
 pub(crate) const IN_BURST: &str = "it is in a burst of effects";
 /// The file offset of the [`FileChanges`].
 pub(crate) const APPENDS: u64 = FIRST_RECORD - MAX_REPLY;
-
-/// Why a process is protected.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Mode {
-    /// By `--survive`. Protection comes before speed.
-    Requested = 1,
-    /// By `--workers`, as far as that is cheap.
-    Implied = 2,
-}
-
-impl Mode {
-    pub fn of(value: i64) -> Option<Mode> {
-        [Mode::Requested, Mode::Implied]
-            .into_iter()
-            .find(|it| *it as i64 == value)
-    }
-}
 
 /// A file that the process has extended since the last point.
 #[derive(Serialize, Deserialize)]

@@ -13,7 +13,7 @@ use crate::guest::task::{Current, FileStat, Version, padded};
 use crate::migrate::deputy::script::{Arg, Step};
 use crate::sys::abi;
 use crate::syscall::PAST_WARDEN;
-use crate::wire::ctl::UNLOCKED;
+use crate::wire::warden::{self, Call};
 
 /// Bounds the staleness that a program could detect with its clock alone.
 const LIFETIME: Duration = Duration::from_millis(250);
@@ -110,7 +110,7 @@ impl Validity {
 /// Asks the warden about locks, and opens the lowest free fds.
 fn ask_free_fds(fetch: &mut Fetch) -> (Step, [Step; FREE_FDS]) {
     let script = &mut fetch.script;
-    let question = script.input(format!("/proc/self/{UNLOCKED}").as_bytes());
+    let question = script.input(warden::IsUnlocked.encode().path().as_bytes());
     let unlocked = script.call(abi::SYS_OPEN, &[question]);
     let args = [script.input(b"/"), Arg::Word(abi::O_PATH | PAST_WARDEN)];
     let opens = std::array::from_fn(|_| script.open(abi::SYS_OPEN, &args));
