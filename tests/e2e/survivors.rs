@@ -101,6 +101,9 @@ END
         let fault = format!("recovery.{point}:die");
         faulty(&fault, &format!("kind={kind}{PRELUDE}{text}"));
     }
+    // The first channel and the journal leave no free fd from 960 on.
+    let crowded = format!("ulimit -n 962; kind=thread{PRELUDE}{text}");
+    faulty("recovery.channel:die", &crowded);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 
 use crate::guest::host::Syscall;
-use crate::guest::task::{Action, Current, Task, Thread, ThreadIndex, padded};
+use crate::guest::task::{Action, Current, HIGH_FDS, Opened, Task, Thread, ThreadIndex, padded};
 use crate::migrate::deputy::ticket::Ticket;
 use crate::migrate::deputy::{Deputy, checked};
 use crate::migrate::target::{self, Reception};
@@ -105,22 +105,29 @@ impl Spawner {
             None => *self.address.insert(current.deputy().channel_peer()?),
         };
         let encrypted = ktls::is_active(&current.deputy().end());
-        let mut announce = || -> io::Result<_> {
-            let token = target::announce_channel(&mut control)?;
+        let mut issued = None;
+        // A failed attempt may have used its ticket.
+        let mut ticket = || {
+            // This host's `EMFILE` must not be taken for the deputy's.
+            let token = target::announce_channel(&mut control).map_err(io::Error::other)?;
             let (ticket, keys) = Ticket::issue(&token, encrypted);
-            Ok((token, Ticket::parse(&ticket)?, keys))
+            issued = Some((token, keys));
+            Ticket::parse(&ticket)
         };
-        let (mut token, mut ticket, mut keys) = announce()?;
-        let mut fd = current.open_recorded(current.high_fd(), |current, min| {
-            let slot = (current.home().pid, min);
-            (current.deputy()).open_channel_at(slot, (address, port), ticket)
+        // The fallback has a low fd for a while, which a recovery would not close.
+        let (pid, mut places) = (current.home().pid, vec![current.high_fd()]);
+        if current.can_roll_back() {
+            places.extend(HIGH_FDS.into_iter().filter(|it| *it < current.high_fd()));
+        }
+        let mut fd = current.open_high(places, |deputy, min| {
+            (deputy.open_channel_at((pid, min), (address, port), ticket()?)).map(Opened::High)
         })?;
         if fd.is_none() {
-            // The first ticket may have been used.
-            (token, ticket, keys) = announce()?;
-            fd = current.open_high(|deputy| deputy.open_channel(address, port, ticket))?;
+            fd = current.open_high(HIGH_FDS, |deputy, _| {
+                (deputy.open_channel(address, port, ticket()?)).map(Opened::Low)
+            })?;
         }
-        let Some(fd) = fd else {
+        let (Some(fd), Some((token, keys))) = (fd, issued) else {
             return Ok(None);
         };
         fault::point(fault::CHANNEL_POINT)?;

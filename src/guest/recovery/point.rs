@@ -10,7 +10,8 @@ use super::{Protection, blocked_signals, caught_signals, classify};
 use crate::guest::cputime::CpuAccount;
 use crate::guest::mm::{Memory, program_vmas};
 use crate::guest::rollback;
-use crate::guest::task::{Current, HIGH_FDS, Task};
+use crate::guest::task::{Current, HIGH_FDS, Opened, Task, padded};
+use crate::image::format::calls::Calls;
 use crate::image::format::ranges::{Range, sorted, total, union};
 use crate::image::store::journal::{Cost, Effect, Point};
 use crate::image::transfer::copier::changes::Changes;
@@ -178,17 +179,16 @@ impl Protection {
             return Ok(());
         };
         let old = log.fd.arg();
-        let duplicate = |current: &mut Current, min| {
-            let fd = current.try_home(abi::SYS_FCNTL, [old, abi::F_DUPFD_CLOEXEC, min])?;
-            Ok(u64::try_from(fd).ok())
-        };
-        for min in HIGH_FDS.into_iter().filter(|_| may_keep) {
-            if let Some(fd) = current.open_recorded(min, duplicate)? {
-                (log.fd, log.is_detached) = (fd, true);
-                return Ok(());
-            }
+        let copy =
+            current.open_high(HIGH_FDS.into_iter().filter(|_| may_keep), |deputy, min| {
+                let fd =
+                    deputy.raw_call(abi::SYS_FCNTL, padded([old, abi::F_DUPFD_CLOEXEC, min]))?;
+                Ok(Opened::High(fd.try_into().ok()))
+            })?;
+        match copy {
+            Some(fd) => (log.fd, log.is_detached) = (fd, true),
+            None => self.log = None,
         }
-        self.log = None;
         Ok(())
     }
 

@@ -11,10 +11,10 @@ use super::point::{Parts, obstacle};
 use super::schedule::Schedule;
 use super::{Protection, Purpose};
 use crate::guest::rollback;
-use crate::guest::task::{Current, HIGH_FDS, Phase, Task, Thread, Wait};
+use crate::guest::task::{Current, HIGH_FDS, Opened, Phase, Task, Thread, Wait};
 use crate::image::store::journal::{Cost, Mode};
-use crate::migrate::deputy::checked;
 use crate::migrate::deputy::script::{Arg, Script};
+use crate::migrate::deputy::{Deputy, checked};
 use crate::migrate::fault;
 use crate::sys::abi;
 use crate::sys::ids::Fd;
@@ -145,9 +145,8 @@ impl Protection {
     /// Opens a detached journal. The warden reports a failure.
     pub(super) fn create(&mut self, current: &mut Current) -> io::Result<bool> {
         let highest = current.high_fd().max(HIGH_FDS[HIGH_FDS.len() - 1]);
-        let mut places = HIGH_FDS.into_iter().filter(|min| *min <= highest);
-        let open = |min| current.open_recorded(min, open_journal).transpose();
-        let Some(Ok(fd)) = places.find_map(open) else {
+        let places = HIGH_FDS.into_iter().filter(|min| *min <= highest);
+        let Ok(Some(fd)) = current.open_high(places, open_journal) else {
             self.schedule.on_failure(Instant::now());
             return Ok(false);
         };
@@ -164,9 +163,8 @@ impl Protection {
     }
 }
 
-/// Takes one request, so that the low fd cannot outlast this host. Returns `None` if no fd from `min`
-/// on is free.
-fn open_journal(current: &mut Current, min: u64) -> io::Result<Option<u64>> {
+/// Takes one request, so that the low fd cannot outlast this host.
+fn open_journal(deputy: &mut Deputy, min: u64) -> io::Result<Opened> {
     loop {
         let mut script = Script::default();
         let path = script.input(warden::CreateJournal.encode().path().as_bytes());
@@ -174,11 +172,12 @@ fn open_journal(current: &mut Current, min: u64) -> io::Result<Option<u64>> {
         let args = [Arg::Opened, Arg::Word(abi::F_DUPFD_CLOEXEC), Arg::Word(min)];
         let copy = script.call(abi::SYS_FCNTL, &args);
         script.call(abi::SYS_CLOSE, &[Arg::Opened]);
-        let results = current.deputy().run(script, None)?;
+        let results = deputy.run(script, None)?;
         let low = results.value(open).ok_or(io::ErrorKind::Unsupported)?;
         if low != -i64::from(abi::EINTR) {
             checked(low)?;
-            return Ok(results.value(copy).and_then(|fd| u64::try_from(fd).ok()));
+            let fd = results.value(copy).and_then(|fd| u64::try_from(fd).ok());
+            return Ok(Opened::High(fd));
         }
     }
 }

@@ -26,6 +26,15 @@ use crate::syscall::{MappedMemory, ProcessMemory};
 /// Where mos looks for its own fds at home, so that the program's fds keep their usual numbers.
 pub const HIGH_FDS: [u64; 5] = [960, 832, 512, 192, 48];
 
+/// What a caller of [`Current::open_high`] has created.
+pub(crate) enum Opened {
+    /// The lowest free fd from the given number on, if there is one. Do this in one request where the
+    /// process can roll back, because the stub remembers only one fd.
+    High(Option<u64>),
+    /// The lowest free fd of all, which is to be moved.
+    Low(u64),
+}
+
 impl Deref for Current<'_> {
     type Target = Task;
 
@@ -172,39 +181,47 @@ impl Current<'_> {
         self.try_home(abi::SYS_CLOSE, [fd.arg()]).map(drop)
     }
 
-    /// Opens an fd at home and moves it to a high number. Returns `None` if none is free.
-    pub fn open_high(
-        &mut self,
-        open: impl FnOnce(&mut Deputy) -> io::Result<u64>,
-    ) -> io::Result<Option<Fd>> {
-        let low = match open(self.deputy()) {
-            Err(error) if error.raw_os_error() == Some(abi::EMFILE) => return Ok(None),
-            other => other?,
-        };
-        let dup = |min| {
-            self.call_home(abi::SYS_FCNTL, [low, abi::F_DUPFD_CLOEXEC, min])
-                .ok()
-        };
-        let high = HIGH_FDS.into_iter().find_map(dup);
-        self.call_home(abi::SYS_CLOSE, [low])?;
-        Ok(high.map(Fd::from_arg))
-    }
-
     /// The first of [`HIGH_FDS`] that the limit on fds allows, as this thread's channel shows.
     pub(crate) fn high_fd(&self) -> u64 {
         let own = self.thread().channel_fd().arg();
         HIGH_FDS.into_iter().find(|min| *min <= own).unwrap_or(own)
     }
 
-    /// Has `open` create the lowest free fd from the number that it is given, which is at least `min`.
+    /// Opens an fd at home, at or above the first of `places` that has room. Returns `None` if none has.
     /// A rollback or recovery closes that fd until the caller revokes [`Deputy::close_on_loss`].
-    pub(crate) fn open_recorded(
+    pub(crate) fn open_high(
+        &mut self,
+        places: impl IntoIterator<Item = u64>,
+        mut open: impl FnMut(&mut Deputy, u64) -> io::Result<Opened>,
+    ) -> io::Result<Option<Fd>> {
+        let mut low = None;
+        let mut open_at = |deputy: &mut Deputy, min| -> io::Result<Option<u64>> {
+            let fd = match low.map_or_else(|| open(deputy, min), |fd| Ok(Opened::Low(fd)))? {
+                Opened::High(fd) => return Ok(fd),
+                Opened::Low(fd) => *low.insert(fd),
+            };
+            let args = padded([fd, abi::F_DUPFD_CLOEXEC, min]);
+            Ok(deputy.raw_call(abi::SYS_FCNTL, args)?.try_into().ok())
+        };
+        let attempt = |min| self.record_fd(min, &mut open_at).transpose();
+        let high = places.into_iter().find_map(attempt).transpose();
+        if let Some(low) = low {
+            self.close_at_home(Fd::from_arg(low))?;
+        }
+        match high {
+            Err(error) if error.raw_os_error() == Some(abi::EMFILE) => Ok(None),
+            high => Ok(high?.map(Fd::from_arg)),
+        }
+    }
+
+    /// Tells the stub which fd `open` creates, in advance if possible.
+    fn record_fd(
         &mut self,
         min: u64,
-        open: impl FnOnce(&mut Self, u64) -> io::Result<Option<u64>>,
-    ) -> io::Result<Option<Fd>> {
+        open: impl FnOnce(&mut Deputy, u64) -> io::Result<Option<u64>>,
+    ) -> io::Result<Option<u64>> {
         if !self.can_roll_back() {
-            return Ok(open(self, min)?.map(Fd::from_arg));
+            return open(self.deputy(), min);
         }
         let is_unused = |fd: &u64| !self.fds().is_hidden(Fd::from_arg(*fd));
         let next = (min..).find(is_unused).unwrap_or(min);
@@ -215,12 +232,12 @@ impl Current<'_> {
         if is_certain {
             self.deputy().close_on_loss(expected)?;
         }
-        let opened = open(self, next);
+        let opened = open(self.deputy(), next);
         let fd = opened.as_ref().ok().copied().flatten();
         if fd != expected {
             self.deputy().close_on_loss(fd)?;
         }
-        Ok(opened?.map(Fd::from_arg))
+        opened
     }
 
     /// Stores a word at this offset in the first stub.

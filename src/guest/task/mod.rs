@@ -56,6 +56,7 @@ use crate::sys::ptrace::Stopped;
 use crate::syscall::Resume;
 use crate::wire::channel::BIG_AREAS;
 
+pub(crate) use current::Opened;
 pub use current::{HIGH_FDS, batched, padded};
 pub use fd_table::descriptor::{Descriptor, FdKind, Medium, Server, is_read_or_write};
 pub use fd_table::may_open_interface;

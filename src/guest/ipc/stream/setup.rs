@@ -11,7 +11,7 @@ use crate::guest::ipc::connection::Connection;
 use crate::guest::ipc::mailbox::lookup::connect_to_host;
 use crate::guest::ipc::stream::Streams;
 use crate::guest::ipc::stream::link::DirectStream;
-use crate::guest::task::{Current, FdKind, Medium, Task, padded};
+use crate::guest::task::{Current, FdKind, HIGH_FDS, Medium, Opened, Task, padded};
 use crate::sys::errno::is_cut;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::{abi, unix};
@@ -190,20 +190,22 @@ impl Streams {
 
     /// Opens the hidden fd for writing data back. Without one the stream must end.
     fn open_handle(&self, current: &mut Current, key: Key, ends: &Ends) -> io::Result<bool> {
-        let opened = current.open_high(|deputy| match ends.own {
+        let opened = current.open_high(HIGH_FDS, |deputy, _| match ends.own {
             End::Socket => {
                 let reply = match is_far(ends.other) {
                     true => deputy.call_warden(warden::OpenBridge(key >> 32, Fd(ends.fds[0])))?,
                     false => deputy
                         .call_warden(warden::OpenPeer(ends.other.into(), Fd(ends.other_fds[0])))?,
                 };
-                reply.map(Fd::arg).map_err(io::Error::from_raw_os_error)
+                let fd = reply.map_err(io::Error::from_raw_os_error)?;
+                Ok(Opened::Low(fd.arg()))
             }
             // With `O_RDWR`, a write never raises `SIGPIPE`.
             _ => {
                 let path = format!("/proc/self/fd/{}\0", ends.fds[0]);
                 let flags = abi::O_RDWR | abi::O_NONBLOCK | abi::O_CLOEXEC | PAST_WARDEN;
-                deputy.call_with(abi::SYS_OPEN, padded([0, flags]), 0, path.as_bytes())
+                let fd = deputy.call_with(abi::SYS_OPEN, padded([0, flags]), 0, path.as_bytes())?;
+                Ok(Opened::Low(fd))
             }
         });
         match opened {
