@@ -43,7 +43,7 @@ pub(crate) fn serve(
 
 fn open(pid: i32, wanted: OpenFile) -> Option<(Candidate, Kind, File)> {
     let OpenFile { fd, file, end, .. } = wanted;
-    let link = PathBuf::from(format!("/proc/{}/fd/{fd}", procfs::living(pid)));
+    let link = PathBuf::from(procfs::fd_path(pid, fd));
     fs::metadata(&link).ok().filter(|it| it.is_file())?;
     let path = procfs::descriptor(pid, fd).ok()?;
     let opened = match openers::is_of_system(path.as_ref()) {

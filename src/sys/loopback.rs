@@ -13,6 +13,7 @@ use rustix::net::{
 };
 
 use super::mem::word32;
+use super::procfs::tcp_table;
 use super::socket::{self, set_option};
 use super::unix::check;
 
@@ -117,17 +118,9 @@ fn owner_by_netlink(from: SocketAddrV4, to: SocketAddrV4) -> Option<(u32, u32)> 
 
 /// The same, much more slowly, for kernels without `CONFIG_INET_DIAG`.
 fn owner_by_proc(from: SocketAddrV4, to: SocketAddrV4) -> Option<(u32, u32)> {
-    let [from, to] = [from, to].map(|it| {
-        format!(
-            "{:08X}:{:04X}",
-            u32::from_ne_bytes(it.ip().octets()),
-            it.port()
-        )
-    });
     let table = std::fs::read_to_string("/proc/thread-self/net/tcp").ok()?;
-    let (_, rest) = table.split_once(&format!("{from} {to} "))?;
-    let mut fields = rest.split_whitespace();
-    Some((fields.nth(4)?.parse().ok()?, fields.nth(1)?.parse().ok()?))
+    let entry = tcp_table(&table).find(|it| (it.local, it.peer) == (from.into(), to.into()))?;
+    Some((entry.uid, entry.inode.try_into().ok()?))
 }
 
 fn packet_socket() -> io::Result<OwnedFd> {

@@ -66,6 +66,7 @@ pub mod plug;
 pub mod poll;
 pub mod probe;
 pub mod process;
+pub(crate) mod process_fd;
 pub mod procfs;
 pub mod ptrace;
 pub mod pty;

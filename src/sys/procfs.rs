@@ -14,13 +14,14 @@ use super::errno::gone;
 pub(crate) use super::maps::parse_mapping;
 pub use super::maps::{Mapping, Maps, file_mapping, maps, swapped_shared};
 use super::turn;
+pub(crate) use descriptors::fd_path;
 pub use descriptors::{
     Listed, blocks, descriptor, descriptors, facts, fds, how_open, listed, open_file,
     transfers_directly, writes,
 };
 pub(crate) use open_files::{is_epoll_target, sends_signals};
 pub use sockets::tcp_socket;
-pub(crate) use sockets::{is_established, tcp_peers};
+pub(crate) use sockets::{is_established, tcp_peers, tcp_table};
 pub use timers::{Timer, timers};
 
 /// Kernel's unit of process times towards user space, the same on every x86-64: 100 a second.

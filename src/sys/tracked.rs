@@ -12,6 +12,7 @@ use super::ids::Pid;
 use super::lent;
 use super::limits::{self, RLIMIT_NOFILE};
 use super::process;
+use super::process_fd::ProcessFd;
 use super::procfs;
 
 /// CPU time of a process, or of one thread, at this node.
@@ -234,7 +235,7 @@ pub fn descriptors(pid: i32) -> io::Result<Vec<i32>> {
 
 /// The file of its descriptor `fd`: device and inode.
 pub fn file_of(pid: i32, fd: i32) -> io::Result<(u64, u64)> {
-    let file = fs::metadata(format!("/proc/{}/fd/{fd}", procfs::living(pid)))?;
+    let file = fs::metadata(procfs::fd_path(pid, fd))?;
     Ok((file.dev(), file.ino()))
 }
 
@@ -247,12 +248,7 @@ pub fn open_files_limit(pid: i32) -> io::Result<u64> {
 /// stands where the process and those who share it are, and is not written over by them.
 pub fn say(pid: i32, message: &str) {
     let message = super::terminal::printable(message);
-    let own = copy_of_descriptor(pid, 2).map(fs::File::from);
-    let file = own.or_else(|_| {
-        let mut append = fs::OpenOptions::new();
-        let path = format!("/proc/{}/fd/2", procfs::living(pid));
-        append.append(true).open(path)
-    });
+    let file = ProcessFd::of(pid, 2).into_writer();
     let written = file.and_then(|mut file| file.write_all(message.as_bytes()));
     if written.is_err() {
         log::info!("{}", message.trim_end());

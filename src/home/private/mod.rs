@@ -63,7 +63,7 @@ impl Mounted {
 
     /// Whether `fd` of process `pid` refers to a private file.
     pub fn contains_fd(&self, pid: i32, fd: i32) -> bool {
-        self.contains(format!("/proc/{}/fd/{fd}", procfs::living(pid)).as_ref())
+        self.contains(procfs::fd_path(pid, fd).as_ref())
     }
 }
 

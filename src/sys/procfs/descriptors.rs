@@ -4,9 +4,14 @@ use std::{fs, io};
 
 use super::{bad, living, numbers, text};
 
+/// The link of an fd in `/proc`, even if the main thread has exited.
+pub(crate) fn fd_path(pid: i32, fd: i32) -> String {
+    format!("/proc/{}/fd/{fd}", living(pid))
+}
+
 /// What descriptor `fd` of a process is, as [`fds`] has it.
 pub fn descriptor(pid: i32, fd: i32) -> io::Result<String> {
-    let target = fs::read_link(format!("/proc/{}/fd/{fd}", living(pid)))?;
+    let target = fs::read_link(fd_path(pid, fd))?;
     Ok(target.to_string_lossy().into_owned())
 }
 

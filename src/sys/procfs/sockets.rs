@@ -2,41 +2,47 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::unix::fs::MetadataExt;
 
 use super::{living, text};
 
+/// A line of `/proc/net/tcp` or `tcp6`.
+pub(crate) struct TcpEntry {
+    pub local: SocketAddr,
+    pub peer: SocketAddr,
+    pub is_established: bool,
+    pub uid: u32,
+    pub inode: u64,
+}
+
+pub(crate) fn tcp_table(text: &str) -> impl Iterator<Item = TcpEntry> {
+    text.lines().filter_map(|line| {
+        let mut words = line.split_whitespace();
+        Some(TcpEntry {
+            local: address(words.nth(1)?)?,
+            peer: address(words.next()?)?,
+            is_established: words.next()? == "01",
+            uid: words.nth(3)?.parse().ok()?,
+            inode: words.nth(1)?.parse().ok()?,
+        })
+    })
+}
+
 /// The inode of the socket that has address `own` and is connected with `other`.
 pub fn tcp_socket(pid: i32, own: SocketAddr, other: SocketAddr) -> Option<u64> {
-    let in_table = |table: &str| {
-        let lines = text(living(pid), table).ok()?;
-        lines.lines().find_map(|line| {
-            let words: Vec<&str> = line.split_whitespace().collect();
-            let is_it = (address(words.get(1)?)?, address(words.get(2)?)?) == (own, other);
-            words.get(9).filter(|_| is_it)?.parse().ok()
-        })
-    };
-    in_table("net/tcp").or_else(|| in_table("net/tcp6"))
+    let is_it = |it: &TcpEntry| (it.local, it.peer) == (own, other);
+    let find = |file| tcp_table(&text(living(pid), file).ok()?).find(is_it);
+    Some(find("net/tcp").or_else(|| find("net/tcp6"))?.inode)
 }
 
 /// The inode and the peer address of each IPv4 socket.
 pub(crate) fn tcp_peers(pid: i32) -> io::Result<Vec<(u64, SocketAddr)>> {
-    let parse = |line: &str| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        Some((words.get(9)?.parse().ok()?, address(words.get(2)?)?))
-    };
-    Ok(text(pid, "net/tcp")?.lines().filter_map(parse).collect())
+    let text = text(pid, "net/tcp")?;
+    Ok(tcp_table(&text).map(|it| (it.inode, it.peer)).collect())
 }
 
-/// Whether an fd of a thread is an IPv4 connection that neither end has closed.
-pub(crate) fn is_established(tid: i32, fd: i32) -> io::Result<bool> {
-    const ESTABLISHED: &str = "01";
-    let socket = std::fs::metadata(format!("/proc/{tid}/fd/{fd}"))?;
-    let inode = socket.ino().to_string();
-    Ok(text(tid, "net/tcp")?.lines().any(|line| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        words.get(9) == Some(&inode.as_str()) && words[3] == ESTABLISHED
-    }))
+/// Whether a socket is an IPv4 connection that neither end has closed.
+pub(crate) fn is_established(pid: i32, inode: u64) -> io::Result<bool> {
+    Ok(tcp_table(&text(living(pid), "net/tcp")?).any(|it| it.inode == inode && it.is_established))
 }
 
 /// The kernel prints words of 32 bits as this processor has them in memory.
@@ -57,6 +63,7 @@ mod tests {
     use std::fs::File;
     use std::net::{TcpListener, TcpStream};
     use std::os::fd::OwnedFd;
+    use std::os::unix::fs::MetadataExt;
 
     use super::*;
 

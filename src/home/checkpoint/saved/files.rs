@@ -199,7 +199,7 @@ pub fn of(pid: i32, ours: &[i32], inherited: &[String]) -> io::Result<Vec<OpenFi
             other.path == path && process::same_open_file((pid, other.fd), (pid, fd)) == Some(true)
         };
         let same_as = files.iter().find(same).map(|other| other.fd);
-        let behind = PathBuf::from(format!("/proc/{}/fd/{fd}", procfs::living(pid)));
+        let behind = PathBuf::from(procfs::fd_path(pid, fd));
         let (what, contents_of) = once(pid, fd, what, &files);
         files.push(OpenFile {
             parts: what.length().and_then(|bytes| parts(&behind, bytes)),
@@ -229,7 +229,7 @@ fn once(pid: i32, fd: i32, what: What, others: &[OpenFile]) -> (What, Option<i32
         return (what, None);
     }
     let file = |fd: i32| {
-        let facts = std::fs::metadata(format!("/proc/{}/fd/{fd}", procfs::living(pid))).ok()?;
+        let facts = std::fs::metadata(procfs::fd_path(pid, fd)).ok()?;
         Some((facts.dev(), facts.ino()))
     };
     let own = file(fd);
@@ -243,7 +243,7 @@ fn once(pid: i32, fd: i32, what: What, others: &[OpenFile]) -> (What, Option<i32
 }
 
 fn what(pid: i32, fd: i32, path: &str) -> io::Result<What> {
-    let facts = std::fs::metadata(format!("/proc/{}/fd/{fd}", procfs::living(pid)))?;
+    let facts = std::fs::metadata(procfs::fd_path(pid, fd))?;
     let kind = facts.file_type();
     let names_a_pid =
         identity::proc_owner(path).is_some_and(|it| it != pid || path.contains("/task/"));

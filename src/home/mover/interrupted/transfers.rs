@@ -3,13 +3,12 @@
 
 use std::{fs, io};
 
-use rustix::net::{SocketType, sockopt};
-
 use crate::image::Thread;
 use crate::migrate::tracee;
+use crate::sys::process_fd::ProcessFd;
 use crate::sys::regs::SYSCALL_LEN;
 use crate::sys::regs::index::{RAX, RIP};
-use crate::sys::{abi, procfs, tracked};
+use crate::sys::{abi, procfs};
 use crate::syscall::{ProcessMemory, Resume, copies, receives_all, whole_transfer};
 
 /// Whether the call of a stopped thread of process `pid` has ended with a part of what it was to transfer, because of the stop.
@@ -37,17 +36,7 @@ pub fn is_cut(pid: i32, tid: i32) -> io::Result<bool> {
 
 /// Whether a syscall has `MSG_WAITALL` for a socket that ignores it. Continuing it would join two packets.
 fn receives_packet(pid: i32, nr: u64, args: &[u64; 6]) -> bool {
-    receives_all(nr, args) && !is_stream(pid, args[0] as i32)
-}
-
-fn is_stream(pid: i32, fd: i32) -> bool {
-    if let Ok(socket) = tracked::copy_of_descriptor(pid, fd) {
-        return sockopt::socket_type(socket) == Ok(SocketType::STREAM);
-    }
-    // Before Linux 6.9, that fails if the main thread has exited.
-    let (path, mut name) = (format!("/proc/{}/fd/{fd}", procfs::living(pid)), [0; 32]);
-    rustix::fs::getxattr(path, "system.sockprotoname", &mut name[..])
-        .is_ok_and(|len| matches!(&name[..len], b"TCP\0" | b"TCPv6\0" | b"UNIX-STREAM\0"))
+    receives_all(nr, args) && !ProcessFd::of(pid, args[0] as i32).is_stream_socket()
 }
 
 /// `thread` of a process that leaves is stopped here, its state as it was then.

@@ -106,7 +106,7 @@ impl Followers {
             | WatchFlags::OPEN
             | WatchFlags::CLOSE_NOWRITE
             | WatchFlags::CLOSE_WRITE;
-        let (Ok(file), Ok(id)) = (file, self.add(&fd_path(pid, fd.0), events)) else {
+        let (Ok(file), Ok(id)) = (file, self.add(&procfs::fd_path(pid.0, fd.0), events)) else {
             return true;
         };
         let watches = self.watches.entry(pid).or_default();
@@ -116,7 +116,8 @@ impl Followers {
         let known = known.filter(|it| it.id == id && !is_outdated(it));
         let mut watch = known.unwrap_or_else(|| {
             // Mappings take long to read, and those of an empty file can be left to a recovery.
-            let has_data = std::fs::metadata(fd_path(pid, fd.0)).is_ok_and(|it| it.len() > 0);
+            let has_data =
+                std::fs::metadata(procfs::fd_path(pid.0, fd.0)).is_ok_and(|it| it.len() > 0);
             let is_open =
                 is_open_for_reading(tree, pid, file) || has_data && is_mapped(tree, pid, file);
             Watch {
@@ -156,7 +157,7 @@ impl Followers {
         if !is_read && watch.phase == Phase::Writing {
             (watch.phase, watch.read_at) = (Phase::Recovering, None);
             let path = if is_open {
-                &fd_path(pid, file.fd)
+                &procfs::fd_path(pid.0, file.fd)
             } else {
                 &file.path
             };
@@ -215,10 +216,6 @@ impl Followers {
             }
         }
     }
-}
-
-fn fd_path(pid: Pid, fd: i32) -> String {
-    format!("/proc/{}/fd/{fd}", procfs::living(pid.0))
 }
 
 fn others(tree: &Tree, writer: Pid) -> impl Iterator<Item = Pid> {

@@ -117,7 +117,7 @@ pub fn duplicate_peer(pid: Pid, peer: Pid, fd: Fd) -> io::Result<OwnedFd> {
 }
 
 fn pipe_capacity(pid: Pid, fd: Fd) -> Option<u64> {
-    let path = format!("/proc/{}/fd/{fd}", procfs::living(pid.0));
+    let path = procfs::fd_path(pid.0, fd.0);
     pipe::room(&pipe::both_ends(Path::new(&path)).ok()?).ok()
 }
 

@@ -14,9 +14,10 @@ use crate::home::warden::mm::ReaderAction;
 use crate::home::warden::tree::{Process, is_stopped};
 use crate::sys::cgroup::Cgroups;
 use crate::sys::ids::Pid;
+use crate::sys::process_fd::ProcessFd;
 use crate::sys::seccomp::Notification;
 use crate::sys::stub::Snapshot;
-use crate::sys::{lent, procfs, socket, stub, tracked, unix};
+use crate::sys::{lent, procfs, stub, tracked, unix};
 use crate::wire::channel::STUB_SIZE;
 use crate::wire::control::Target;
 use crate::wire::ctl::ToHost;
@@ -41,11 +42,7 @@ pub(super) fn is_blocked_without_owner(pid: Pid) -> io::Result<bool> {
         return Ok(false);
     };
     let fd = Snapshot::read(pid.0, ip & !(STUB_SIZE - 1))?.channel();
-    match tracked::copy_of_descriptor(pid.0, fd) {
-        Ok(channel) => socket::has_ended(&channel),
-        // Before Linux 6.9, that fails if the main thread has exited.
-        Err(_) => Ok(!procfs::is_established(tid, fd)?),
-    }
+    ProcessFd::of(pid.0, fd).has_ended()
 }
 
 impl Warden {

@@ -37,7 +37,7 @@ fn outputs(tree: &Tree, pid: Pid) -> impl Iterator<Item = String> {
     const NO_DATA: [&str; 3] = ["/proc/", "/sys/", "/dev/shm/sem."];
     let mut fds = procfs::fds(pid.0).unwrap_or_default();
     fds.retain(|&(fd, _)| {
-        let link = format!("/proc/{}/fd/{fd}", procfs::living(pid.0));
+        let link = procfs::fd_path(pid.0, fd);
         procfs::writes(pid.0, fd).unwrap_or(false)
             && !tree.stderr().is_behind(pid, fd)
             && std::fs::metadata(link).is_ok_and(|it| it.is_file())

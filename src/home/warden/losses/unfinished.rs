@@ -32,7 +32,7 @@ fn identity(file: &Metadata) -> (u64, u64) {
 fn outputs(Pid(pid): Pid) -> impl Iterator<Item = (String, Output)> {
     let output = move |(fd, path)| {
         let flags = procfs::open_file(pid, fd).ok()?.0 as i32;
-        let link = format!("/proc/{}/fd/{fd}", procfs::living(pid));
+        let link = procfs::fd_path(pid, fd);
         let file = (flags & libc::O_ACCMODE != libc::O_RDONLY).then(|| std::fs::metadata(link))?;
         let output = Output {
             identity: identity(&file.ok().filter(Metadata::is_file)?),

@@ -37,10 +37,6 @@ fn low_mark(room: Room) -> u64 {
     (room.limit / 3).min(2 << 30)
 }
 
-fn path_of(pid: Pid, fd: u64) -> String {
-    format!("/proc/{}/fd/{fd}", procfs::living(pid.0))
-}
-
 struct Journal {
     /// Its device and inode. Its fd can change, and a copy of that would keep its memory in use.
     id: (u64, u64),
@@ -101,12 +97,13 @@ impl Journals {
     }
 
     pub fn is_discarded(pid: Pid, fd: u64) -> bool {
-        std::fs::metadata(path_of(pid, fd)).is_ok_and(|it| it.mode() & DISCARDED != 0)
+        std::fs::metadata(procfs::fd_path(pid.0, fd as i32))
+            .is_ok_and(|it| it.mode() & DISCARDED != 0)
     }
 
     /// Answers a request for space.
     pub fn may_grow(&mut self, pid: Pid, fd: u64, room: impl FnOnce() -> Room) -> io::Result<bool> {
-        let path = path_of(pid, fd);
+        let path = procfs::fd_path(pid.0, fd as i32);
         let status = rustix::fs::statfs(&path)?;
         let [total, free] = [status.f_blocks, status.f_bavail].map(|it| it * status.f_bsize as u64);
         if !is_in_memory(&status) {

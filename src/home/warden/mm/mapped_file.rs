@@ -89,7 +89,7 @@ impl MappedFile {
 
     pub(super) fn of_fd(pid: Pid, fd: Fd, is_shared: bool) -> Result<MappedFile, NoCopy> {
         let path = procfs::descriptor(pid.0, fd.0)?;
-        MappedFile::open(&fd_link(pid.0, fd.0), &path, is_shared)
+        MappedFile::open(&procfs::fd_path(pid.0, fd.0), &path, is_shared)
     }
 
     /// Returns `None` for a deleted file that nobody can write any more.
@@ -117,7 +117,7 @@ impl MappedFile {
             let fds = writers::if_visible(procfs::fds(holder))?.into_iter();
             let mut links = fds
                 .filter(|it| it.1 == *path)
-                .map(|it| fd_link(holder, it.0));
+                .map(|it| procfs::fd_path(holder, it.0));
             links.find_map(|it| open(it).transpose()).transpose()
         };
         if let Some(found) = open_in(pid)? {
@@ -188,8 +188,4 @@ impl MappedFile {
             false => Ok(Protection::Watch(cause)),
         }
     }
-}
-
-fn fd_link(pid: i32, fd: i32) -> String {
-    format!("/proc/{}/fd/{fd}", procfs::living(pid))
 }

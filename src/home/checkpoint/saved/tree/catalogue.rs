@@ -151,7 +151,7 @@ impl<'a> Catalogue<'a> {
 
     /// What is behind a descriptor, of which the kernel has `told` this.
     fn thing(&mut self, (pid, fd): (i32, i32), name: String, told: &str) -> io::Result<usize> {
-        let path = format!("/proc/{}/fd/{fd}", procfs::living(pid));
+        let path = procfs::fd_path(pid, fd);
         let facts = std::fs::metadata(&path)?;
         if name.starts_with("anon_inode:") {
             // All of them have one inode.
