@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
@@ -113,6 +114,11 @@ impl Cluster {
         if let Some(mut child) = self.mosds[usize::from(node) - 1].take() {
             child.kill().unwrap();
             child.wait().unwrap();
+            // A child that it has just forked holds its socket until the exec.
+            let socket = Paths::under(self.root(node)).socket();
+            wait_until("its socket is closed", || {
+                UnixStream::connect(&socket).is_err()
+            });
         }
     }
 
