@@ -2,6 +2,7 @@
 //! `MOS_FAULT=NAME:die~US` at some moment within so many microseconds from there on, and `MOS_FAULT=NAME:stop` stops it there, once,
 //! until `SIGCONT`. `MOS_FAULT=NAME:wait` blocks only that thread, until the file `resume` exists in its node's root.
 //! `MOS_FAULT=WHO/NAME` arms it only in processes of that name (`mos-host`, `mos-mover`), or of the node with that root directory.
+//! Commas separate several points.
 //! Tests fire them one by one; each must end with exactly one live copy of the program.
 
 use std::io;
@@ -101,6 +102,9 @@ pub(crate) const GAP_POINT: &str = "recovery.gap";
 /// A later recovery point that could be omitted is about to be stored. A failure makes it too expensive.
 pub(crate) const OMISSIBLE_POINT: &str = "recovery.omissible";
 
+/// A host measures its node's load for the budget of points. After a failure, the node counts as idle.
+pub(crate) const LOAD_POINT: &str = "recovery.load";
+
 /// The deputy has an fd that nothing owns yet: a journal, or the channel of a new thread or child.
 pub(crate) const JOURNAL_POINT: &str = "recovery.journal";
 pub(crate) const CHANNEL_POINT: &str = "recovery.channel";
@@ -155,23 +159,24 @@ impl Action {
     }
 }
 
-fn armed() -> Option<&'static Armed> {
-    static ARMED: OnceLock<Option<Armed>> = OnceLock::new();
-    ARMED
-        .get_or_init(|| {
-            let value = std::env::var("MOS_FAULT").ok()?;
-            let value = match value.split_once('/') {
-                Some((who, value)) if is_us(who) => value.to_owned(),
-                Some(_) => return None,
-                None => value,
-            };
-            let (name, action) = value.split_once(':').unwrap_or((&value, "fail"));
-            Some(Armed {
-                name: name.to_owned(),
-                action: Action::parse(action),
-            })
+fn armed() -> &'static [Armed] {
+    static ARMED: OnceLock<Vec<Armed>> = OnceLock::new();
+    let parse = |value: &str| {
+        let value = match value.split_once('/') {
+            Some((who, value)) if is_us(who) => value,
+            Some(_) => return None,
+            None => value,
+        };
+        let (name, action) = value.split_once(':').unwrap_or((value, "fail"));
+        Some(Armed {
+            name: name.to_owned(),
+            action: Action::parse(action),
         })
-        .as_ref()
+    };
+    ARMED.get_or_init(|| {
+        let all = std::env::var("MOS_FAULT").unwrap_or_default();
+        all.split_terminator(',').filter_map(parse).collect()
+    })
 }
 
 fn is_us(who: &str) -> bool {
@@ -202,6 +207,7 @@ pub fn point(name: &'static str) -> io::Result<()> {
                 BATCH_POINT,
                 GAP_POINT,
                 OMISSIBLE_POINT,
+                LOAD_POINT,
                 JOURNAL_POINT,
                 CHANNEL_POINT,
                 INTERRUPT_POINT,
@@ -213,7 +219,7 @@ pub fn point(name: &'static str) -> io::Result<()> {
         .any(|points| points.contains(&name)),
         "fault point {name} is not listed"
     );
-    let Some(fault) = armed().filter(|fault| fault.name == name) else {
+    let Some(fault) = armed().iter().find(|fault| fault.name == name) else {
         return Ok(());
     };
     log::info!("fault point {name}");

@@ -25,8 +25,12 @@ fn script(text: &str) {
 
 /// With three nodes. Whether the budget allows other points depends on the machine's speed and load.
 fn with_only_required_points(text: &str) {
+    with_fault("recovery.omissible", text);
+}
+
+fn with_fault(fault: &str, text: &str) {
     let script = format!("data={:?}{PRELUDE}{text}", source("recovery"));
-    faulty("recovery.omissible", &script);
+    faulty(fault, &script);
 }
 
 fn with_nodes(nodes: u32, text: &str) {
@@ -230,11 +234,12 @@ fn workers_protects_a_process_that_has_grown() {
 
 #[test]
 fn workers_gives_up_frequent_points_visibly() {
-    script(
+    with_fault(
+        "recovery.load",
         r#"
         # On a busy machine, pauses can split the effects on files into bursts, which it survives.
         mosrun --workers -L -h --summary perl -e 'pipe R, W; mkdir "ready";
-            until (-e "stop") { mkdir "effect"; rmdir "effect"; sysread R, $_, syswrite W, "x" if ++$n > 5000 }' 2>errors & p=$!
+            until (-e "stop") { mkdir "effect"; rmdir "effect"; sysread R, $_, syswrite W, "x" if time > $^T + 3 }' 2>errors & p=$!
         is_shown() { mosps -w | grep "unprotected: .*too much time"; }
         until_ok test -e ready; move $p 2; until_ok is_shown; touch stop; wait $p || fail "status $?"
         until_ok grep "note: .*was unprotected: .*too much time" errors

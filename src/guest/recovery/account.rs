@@ -7,6 +7,7 @@ use super::budget::{Budget, Work};
 use super::link::{self, Sample};
 use crate::guest::task::Current;
 use crate::image::store::journal::Cost;
+use crate::migrate::fault;
 use crate::sys::run_times::RunTimes;
 use crate::sys::{process, tracked};
 use crate::wire::warden;
@@ -98,7 +99,7 @@ impl Account {
 
     fn measure_load(&mut self, current: &Current) {
         let now = Instant::now();
-        if self.measure_at <= now {
+        if self.measure_at <= now && fault::point(fault::LOAD_POINT).is_ok() {
             let cpu_ns = tracked::cpu_ns(current.pid()).unwrap_or(0);
             if (self.budget).on_run_times(RunTimes::of_process(current.pid().0, cpu_ns)) {
                 self.measure_at = now + LOAD_INTERVAL;

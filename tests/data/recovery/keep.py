@@ -4,7 +4,6 @@ It creates the directory `ready` before the first and `done` before the second, 
 """
 
 import hashlib
-import itertools
 import mmap
 import os
 import socket
@@ -48,12 +47,11 @@ def compiler():
 def have_effects_until_calm():
     """Ends the protection. On a busy machine, pauses can split the effects on files into bursts."""
     reader, writer = os.pipe()
-    for count in itertools.count():
-        if os.path.exists("calm"):
-            return
+    start = time.monotonic()
+    while not os.path.exists("calm"):
         os.mkdir("effect")
         os.rmdir("effect")
-        if count > 1500:
+        if time.monotonic() > start + 3:
             os.read(reader, os.write(writer, b"x"))
 
 

@@ -1,7 +1,6 @@
 """interrupted.py CASE blocks in a syscall, and checks its result after mos has interrupted it."""
 
 import ctypes
-import itertools
 import os
 import signal
 import socket
@@ -68,12 +67,11 @@ def write_all():
 def have_effects_until_calm():
     """Ends the protection. On a busy machine, pauses can split the effects on files into bursts."""
     reader, writer = os.pipe()
-    for count in itertools.count():
-        if os.path.exists("calm"):
-            return
+    start = time.monotonic()
+    while not os.path.exists("calm"):
         os.mkdir("effect")
         os.rmdir("effect")
-        if count > 1500:
+        if time.monotonic() > start + 3:
             os.read(reader, os.write(writer, b"x"))
 
 
