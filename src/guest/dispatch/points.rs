@@ -318,7 +318,6 @@ impl Guest {
             return Ok(false);
         };
         self.spawner.await_exits();
-        self.fs.correct_offsets(current)?;
         for thread in current.threads_mut() {
             if thread.has_idle_deputy() {
                 thread.deputy_mut().make_later()?;

@@ -114,15 +114,9 @@ impl Guest {
         }
         self.fastpath.end_burst();
 
-        // 3. Open files. After a miss, the file offsets at home are correct.
-        offer!(self.fs.try_cached(current, call, server)?);
-        let readahead = match is_logged {
-            true => 0,
-            false => self.fs.readahead_for(current, call)?,
-        };
         forward::probe_target(current, call)?;
 
-        // 4. Local syscalls that the host only tracks.
+        // 3. Local syscalls that the host only tracks.
         match call.nr {
             abi::SYS_RT_SIGRETURN => return signal::sigreturn(current, call),
             abi::SYS_RESTART_SYSCALL => return Ok(Action::error(EINTR)),
@@ -131,28 +125,26 @@ impl Guest {
             _ => offer!(self.mm.before_open(current, call)?),
         }
 
-        // 5. Pending signals precede everything else.
+        // 4. Pending signals precede everything else.
         current.set_extra_mask(call)?;
         offer!(current.deliver_before(call)?);
 
-        // 6. Known results, procfs and private files, and paths.
+        // 5. Known results, open files, and paths.
         offer!(self.attributes.cached_id(call));
         offer!(current.overrun_syscall(call)?);
         let (maps, cpu) = (self.mm.files(), &mut self.cpu);
         if let Some(action) = self.fs.on_syscall(current, call, server, maps, cpu)? {
-            if let Action::ReplyCheckingFds(fd) = action {
-                if fd >= 0 && matches!(call.nr, abi::SYS_OPEN | abi::SYS_OPENAT) {
-                    rollback::after_open(current, Fd(fd as i32))?;
-                }
-                self.ipc
-                    .streams()
-                    .after_open(current, call, Fd(fd as i32))?;
+            if let Action::ReplyCheckingFds(fd) = action
+                && call.as_open().is_some()
+            {
+                rollback::after_open(current, Fd(fd as i32))?;
+                (self.ipc.streams()).after_open(current, call, Fd(fd as i32))?;
             }
             return Ok(action);
         }
 
-        // 7. The class in the syscall table.
-        Ok(forward::plan_syscall(current, call, readahead))
+        // 6. The class in the syscall table.
+        Ok(forward::plan_syscall(current, call))
     }
 
     /// The steps for a syscall that uses forwarded memory, which no cache or stream can serve.
@@ -168,7 +160,7 @@ impl Guest {
             self.ipc.streams().end_all(current)?;
         }
         self.fastpath.end_burst();
-        self.fs.bypass_cache(current, call)?;
+        self.fs.before_forward(current, call);
         forward::probe_target(current, call)?;
         current.set_extra_mask(call)?;
         offer!(current.deliver_before(call)?);
@@ -192,7 +184,7 @@ impl Guest {
             self.ipc.streams().end_all(current)?;
         }
         self.fastpath.end_burst();
-        self.fs.bypass_cache(current, call)?;
+        self.fs.before_forward(current, call);
         self.shm.on_queue_call(current, call, &queue)
     }
 
@@ -214,7 +206,7 @@ impl Guest {
 
     fn admit(&mut self, index: ThreadIndex, call: &Syscall) -> io::Result<Option<Action>> {
         let deadline = self.delegation_deadline();
-        let (current, procfs) = (&mut self.task.current(index), self.fs.procfs());
+        let (current, mut procfs) = (&mut self.task.current(index), self.fs.procfs());
         current.thread_mut().end_grace_period();
         if let Some(action) = self
             .fastpath

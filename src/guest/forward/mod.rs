@@ -144,9 +144,8 @@ pub fn probe_target(current: &mut Current, call: &Syscall) -> io::Result<()> {
     Ok(())
 }
 
-/// Looks a syscall up in the table, unless it continues an interrupted one. A read fetches
-/// `readahead` more bytes.
-pub fn plan_syscall(current: &mut Current, call: &Syscall, readahead: u64) -> Action {
+/// Looks a syscall up in the table, unless it continues an interrupted one.
+pub fn plan_syscall(current: &mut Current, call: &Syscall) -> Action {
     let Syscall { nr, args, .. } = *call;
     match std::mem::take(current.thread_mut().continuation()) {
         // A sleep or poll that started natively, and whose deadline only the home kernel knows.
@@ -168,10 +167,7 @@ pub fn plan_syscall(current: &mut Current, call: &Syscall, readahead: u64) -> Ac
         _ => {}
     }
     let (home, memory) = (home_layout(current, call), current.full_memory());
-    Action::execute(match readahead {
-        0 => syscall::plan(nr, args, &memory, &home),
-        more => syscall::read_ahead(nr, args, &memory, &home, more),
-    })
+    Action::execute(syscall::plan(nr, args, &memory, &home))
 }
 
 /// Forwards a syscall whatever its class.

@@ -50,7 +50,7 @@ pub(super) fn record_success(current: &mut Current, call: &Syscall, result: i64)
         _ => None,
     };
     match nr {
-        abi::SYS_CLOSE_RANGE => table.forget_proven(),
+        abi::SYS_CLOSE_RANGE if args[2] != 0 => table.forget_proven(),
         abi::SYS_SETRLIMIT => current.on_rlimit_changed(),
         abi::SYS_PRLIMIT64 if args[2] != 0 => current.on_rlimit_changed(),
         _ => {}
@@ -69,15 +69,26 @@ pub(super) fn record_success(current: &mut Current, call: &Syscall, result: i64)
             .prove_new(Fd(to), foregone::copy(nr, &args, proven));
     } else if let Some(fd) = opened {
         current.fds_mut().prove_new(fd, Shown::default());
-    } else if matches!(nr, abi::SYS_PIPE | abi::SYS_PIPE2)
-        && let Ok(ends) = current.memory().read_vec(args[0], 8)
-    {
-        let cloexec = nr == abi::SYS_PIPE2 && args[1] & abi::O_CLOEXEC != 0;
-        for offset in [0, 4] {
-            current
-                .fds_mut()
-                .prove_new(Fd(word32(&ends, offset) as i32), foregone::pipe(cloexec));
+    } else if let Some((flags, ends)) = new_pipe(current, call) {
+        for fd in ends {
+            let proven = foregone::pipe(flags & abi::O_CLOEXEC != 0);
+            current.fds_mut().prove_new(fd, proven);
         }
     }
     change
+}
+
+/// The flags and the fds of a successful `pipe` or `pipe2`.
+pub(super) fn new_pipe(current: &Current, call: &Syscall) -> Option<(u64, [Fd; 2])> {
+    let flags = match call.nr {
+        abi::SYS_PIPE => 0,
+        abi::SYS_PIPE2 => call.args[1],
+        _ => return None,
+    };
+    let output = current.memory().read_vec(call.args[0], 8).ok()?;
+    Some((flags, pipe_ends(&output)))
+}
+
+pub(super) fn pipe_ends(output: &[u8]) -> [Fd; 2] {
+    [0, 4].map(|offset| Fd(word32(output, offset) as i32))
 }

@@ -1,8 +1,7 @@
-//! File syscalls that are answered without a round trip: caches, deferred syscalls and writes,
-//! emulated procfs files and private files.
+//! File syscalls that are answered without a round trip.
 //!
-//! Every fd stays open at home. Before a syscall is forwarded, home is given any file offset, size
-//! or contents that it depends on.
+//! Every fd stays open at home. It leads to an [open file description](file), whose backing answers what
+//! it can. What home must still do joins the deputy's queue, which precedes any forwarded syscall.
 //!
 //! Private files are written back before fork, exec and migration, and the caches start empty
 //! afterwards; only the node's cache segments are shared. Open procfs files migrate, but force the
@@ -11,6 +10,7 @@
 mod cache;
 mod close_range;
 mod deferred;
+mod file;
 mod outputs;
 mod private;
 mod proc_files;
@@ -19,6 +19,7 @@ use std::io;
 
 use crate::guest::cputime::CpuAccount;
 use crate::guest::fs::cache::FileCache;
+use crate::guest::fs::file::{Context, FileOp, OpenFiles};
 use crate::guest::fs::outputs::Outputs;
 use crate::guest::fs::private::PrivateFiles;
 use crate::guest::fs::proc_files::ProcFiles;
@@ -29,37 +30,36 @@ use crate::sys::abi;
 use crate::sys::filesystems::PROCFS;
 use crate::sys::ids::Fd;
 use crate::sys::mem::word64;
-use crate::syscall::{Change, Forward, GuestMemory};
+use crate::syscall::{self, Change, Forward, GuestMemory};
 
 pub use close_range::close_range;
 pub use private::revoke_permits;
 
 pub struct Files {
+    open: OpenFiles,
     cache: FileCache,
     outputs: Outputs,
-    procfs: ProcFiles,
     private: PrivateFiles,
 }
 
 impl Files {
     /// Restores the open procfs files of the task's image.
     pub fn new(task: &mut Task) -> Files {
-        Files {
-            procfs: ProcFiles::restore(task),
-            ..Files::with_cache(FileCache::new(&task.program().comm))
-        }
+        let mut files = Files::with_cache(FileCache::new(&task.program().comm));
+        files.procfs().restore(task);
+        files
     }
 
     fn with_cache(cache: FileCache) -> Files {
         Files {
+            open: OpenFiles::default(),
             cache,
             outputs: Outputs::default(),
-            procfs: ProcFiles::default(),
             private: PrivateFiles::default(),
         }
     }
 
-    pub fn on_fork(&self, child: &Task) -> Files {
+    pub fn on_fork(&mut self, child: &Task) -> Files {
         Files::with_cache(self.cache.on_fork(&child.program().comm))
     }
 
@@ -71,8 +71,8 @@ impl Files {
         self.cache.on_program_end();
     }
 
-    pub fn procfs(&mut self) -> &mut ProcFiles {
-        &mut self.procfs
+    pub fn procfs(&mut self) -> ProcFiles<'_> {
+        ProcFiles(&mut self.open)
     }
 
     pub fn private(&self) -> &PrivateFiles {
@@ -86,47 +86,17 @@ impl Files {
         ignore_disconnect(begun)
     }
 
-    /// Answers a syscall on an open file from the cache. Otherwise corrects the file offsets at
-    /// home.
-    pub fn try_cached(
-        &mut self,
-        current: &mut Current,
-        call: &Syscall,
-        server: Server,
-    ) -> io::Result<Option<Action>> {
-        self.procfs.before_syscall(current, call)?;
-        if self.outputs.expects(call) {
-            return Ok(None);
-        }
-        if server == Server::Cache {
-            let served = self.cache.on_fd(current, call);
-            if let Some(action) = finish_cached(current, served)? {
-                return Ok(Some(action));
-            }
-            if call.nr == abi::SYS_CLOSE && current.may_defer() {
-                // The fd table must keep what determines its result.
-                return Ok(None);
+    /// Forgets what a syscall may change. Call before home executes it.
+    pub fn before_forward(&mut self, current: &mut Current, call: &Syscall) {
+        let op = FileOp::decode(call, &current.memory()).map(|it| it.1);
+        if op.is_none_or(|it| it.may_move_offset()) {
+            for fd in syscall::descriptors(call.nr, &call.args) {
+                if let Some(file) = self.open.get(current, Fd(fd)) {
+                    file.state.offset = None;
+                }
             }
         }
-        self.bypass_cache(current, call).map(|()| None)
-    }
-
-    /// Prepares home for a syscall that the cache does not serve.
-    pub fn bypass_cache(&mut self, current: &mut Current, call: &Syscall) -> io::Result<()> {
-        self.cache.drop_readahead(current)?;
         current.fds_mut().invalidate_for(call);
-        Ok(())
-    }
-
-    /// Sets the file offsets at home to those that the program knows.
-    pub fn correct_offsets(&mut self, current: &mut Current) -> io::Result<()> {
-        self.procfs.flush_offset(current)?;
-        self.cache.drop_readahead(current)
-    }
-
-    /// How many extra bytes to fetch with a read that has missed the cache.
-    pub fn readahead_for(&mut self, current: &mut Current, call: &Syscall) -> io::Result<u64> {
-        self.cache.readahead_for(current, call)
     }
 
     /// Has `map` serve an `mmap` with the cached status of its file.
@@ -136,7 +106,9 @@ impl Files {
         call: &Syscall,
         map: impl FnOnce(&mut Current, &mut CachedStat) -> T,
     ) -> T {
-        self.cache.with_mapped_stat(current, mapped_fd(call), map)
+        let file = self.open.get_or_add(current, mapped_fd(call));
+        let known = file.mapped_stat(&self.cache);
+        self.cache.renewing(current, |current| map(current, known))
     }
 
     /// Runs `poll`, whose requests use no fd. Cached results expire, but can be revalidated.
@@ -154,24 +126,58 @@ impl Files {
         cpu: &mut CpuAccount,
     ) -> io::Result<Option<Action>> {
         let has_private = current.image().seat.private;
-        let action = match server {
-            Server::Procfs(id) => self.procfs.on_syscall(current, call, id, maps, cpu)?,
-            Server::Private => self.private.on_fd(current, call)?,
-            Server::Cache if self.outputs.has(call.fd()) => {
-                let served = self.outputs.on_query(current, call);
-                finish_cached(current, served)?
+        if server == Server::Private
+            && let Some(action) = self.private.on_fd(current, call)?
+        {
+            return Ok(Some(action));
+        }
+        if has_private && let Some(action) = self.private.before_syscall(current, call)? {
+            return Ok(Some(action));
+        }
+        match (server, call.nr) {
+            (Server::Procfs, abi::SYS_SENDFILE | abi::SYS_SPLICE) => {
+                return Ok(Some(Action::GoHome(proc_files::NEEDS_HOME)));
             }
-            Server::Cache if !has_private => match deferred::try_defer(current, call)? {
-                None => {
-                    let served = self.cache.on_path(current, call);
-                    finish_cached(current, served)?
-                }
-                action => action,
-            },
-            Server::Cache | Server::Mailbox(_) | Server::Stream(_) | Server::Home => None,
-        };
-        match action {
-            None if has_private => self.private.before_syscall(current, call),
+            (Server::Procfs | Server::Cache, _) => {}
+            _ => return Ok(None),
+        }
+        let mut served = Ok(None);
+        if let Some((fd, op)) = FileOp::decode(call, &current.memory()) {
+            let (cache, outputs) = (&mut self.cache, &mut self.outputs);
+            let cx = &mut Context {
+                fd,
+                current,
+                cache,
+                outputs,
+                maps,
+                cpu,
+            };
+            served = (self.open.serve(cx, call, &op)).map(|it| it.map(Action::Reply));
+        }
+        // The host tracks the fds of a job with private files itself.
+        if matches!(served, Ok(None)) && server == Server::Cache && !has_private {
+            served = self.change_fds_or_look_up(current, call);
+        }
+        // Signals that came with a reply precede the result. After a miss they stay with the deputy, where
+        // they abort the forwarded syscall.
+        match current.unless_disconnected(served)? {
+            Some(Some(action)) => current.collect_signals().map(|()| Some(action)),
+            Some(None) => Ok(None),
+            None => Ok(Some(Action::Pending)),
+        }
+    }
+
+    fn change_fds_or_look_up(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+    ) -> io::Result<Option<Action>> {
+        if call.nr == abi::SYS_PIPE2 {
+            let is_created = self.cache.create_pipe(current, &mut self.open, call)?;
+            return Ok(is_created.then_some(Action::ReplyCheckingFds(0)));
+        }
+        match deferred::try_defer(current, call)? {
+            None => self.cache.on_path(current, &mut self.open, call),
             action => Ok(action),
         }
     }
@@ -183,11 +189,14 @@ impl Files {
         call: &Syscall,
         forward: &mut Forward,
     ) -> io::Result<Option<i64>> {
-        self.outputs.on_request(current, call, forward)
+        let result = (self.outputs).on_request(current, &mut self.open, call, forward)?;
+        if result.is_none() {
+            self.before_forward(current, call);
+        }
+        Ok(result)
     }
 
-    /// Stores the output of a reply in the guest, keeps what was read ahead, and returns the
-    /// result.
+    /// Stores the output of a reply in the guest, and returns the result.
     pub fn unpack(
         &mut self,
         current: &mut Current,
@@ -201,7 +210,8 @@ impl Files {
             unpack.keep_all_entries();
         }
         let result = unpack.finish(&current.full_memory(), value, &output);
-        Ok(self.cache.on_reply(current, sent, (value, result), output))
+        current.deputy().reuse(output);
+        Ok(result)
     }
 
     /// Updates the fd table and the caches after a forwarded syscall, and returns its effect on
@@ -213,8 +223,9 @@ impl Files {
         } else {
             None
         };
-        self.cache.on_result(current, call, result);
-        self.outputs.on_result(current, call);
+        self.cache.on_result(current, &mut self.open, call, result);
+        self.outputs.on_result(current, &mut self.open, call);
+        self.open.collect(current, &self.cache);
         change
     }
 
@@ -228,7 +239,7 @@ impl Files {
         old: &Descriptor,
     ) -> io::Result<Option<Action>> {
         if let Change::Opened(fd) = change
-            && let Some(action) = self.procfs.on_open(current, call, Fd(*fd))?
+            && let Some(action) = self.procfs().on_open(current, call, Fd(*fd))?
         {
             return Ok(Some(action));
         }
@@ -241,23 +252,8 @@ impl Files {
         if !current.is_single_threaded() {
             current.flush_all()?;
         }
-        self.procfs.flush_offset(current)?;
-        self.procfs.translate_offsets(current, to_home)?;
-        self.private.write_back(current)?;
-        self.cache.drop_readahead(current)
-    }
-}
-
-/// Signals that came with a batch precede the reply. After a miss they stay with the deputy, where
-/// they abort the forwarded syscall.
-fn finish_cached(
-    current: &mut Current,
-    served: io::Result<Option<Action>>,
-) -> io::Result<Option<Action>> {
-    match current.unless_disconnected(served)? {
-        Some(Some(action)) => current.collect_signals().map(|()| Some(action)),
-        Some(None) => Ok(None),
-        None => Ok(Some(Action::Pending)),
+        self.procfs().translate_offsets(current, to_home)?;
+        self.private.write_back(current)
     }
 }
 

@@ -11,13 +11,11 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::OFlags;
 
-use super::cache::{FileOp, FileType, seek_target};
+use super::file::{Context, FileOp, FileType, OpenFiles, Source, State, Validity};
 use crate::config::Optimization;
 use crate::guest::forward;
 use crate::guest::host::Syscall;
-use crate::guest::task::{
-    Action, Current, FileStat, Medium, Stamp, Thread, Version, may_open_interface,
-};
+use crate::guest::task::{Current, FileStat, Medium, Stamp, Thread, Version, may_open_interface};
 use crate::migrate::deputy::deferred::{AREA, MAX_BATCH, MAX_INLINE};
 use crate::migrate::deputy::queue::{Output, WRITE_OVERHEAD, Write};
 use crate::sys::abi;
@@ -34,22 +32,36 @@ const LIFETIME: Duration = Duration::from_millis(250);
 const MAX_OFFSET: u64 = 16 << 30;
 const MAX_FILES: usize = 256;
 
-struct OutputFile {
+/// The backing of such a file.
+pub(crate) struct OutputFile {
+    /// The validity of the status, which comes only with an open.
+    opened: Stamp,
+}
+
+impl Source for OutputFile {
+    fn prepare(&mut self, state: &mut State, cx: &mut Context, _: &FileOp) -> io::Result<()> {
+        (state.status).take_if(|_| !self.opened.is_valid(cx.current.version()));
+        Ok(())
+    }
+
+    fn seek(&mut self, state: &mut State, cx: &mut Context, target: u64) -> io::Result<bool> {
+        (cx.outputs).defer(cx.current, (cx.fd, state), Output::Seek(target))
+    }
+}
+
+/// What home has last reported of a file.
+struct Limits {
     inode: u32,
     size: u64,
-    /// `None` if anything but this fd can move it.
-    offset: Option<u64>,
     /// The end of the time in which writes are deferred, if they are at all.
     expires: Option<Instant>,
 }
 
 #[derive(Default)]
-pub(super) struct Outputs {
-    files: BTreeMap<Fd, OutputFile>,
+pub(crate) struct Outputs {
+    files: BTreeMap<Fd, Limits>,
     /// As of the last change to `files`.
     version: Option<Version>,
-    /// The `struct stat` of the file that was just opened, until a write is deferred.
-    status: Option<(Fd, Vec<u8>, Stamp)>,
     /// The ID of the last write that was deferred.
     deferred_id: Option<u64>,
     /// The writes to files since the last syscall that has discarded the states.
@@ -85,7 +97,7 @@ impl Outputs {
             medium == Some(Medium::File) && current.fds().is_plain(fd)
         } else {
             self.reads_other_file(current, call)
-                || self.has(fd) && (call.nr == abi::SYS_CLOSE || as_query(current, call).is_some())
+                || self.has(fd) && (call.nr == abi::SYS_CLOSE || is_query(current, call))
                 || is_unobservable(call)
         };
         match is_write(call) && matches!(medium, None | Some(Medium::File)) {
@@ -132,51 +144,21 @@ impl Outputs {
         is_input(call) && info.medium == Some(Medium::File) && info.inode.is_some_and(is_other)
     }
 
-    /// Whether a syscall is likely to be deferred. It then leaves the file cache alone.
-    pub(super) fn expects(&self, call: &Syscall) -> bool {
-        is_write(call) && self.has(call.fd())
-    }
-
-    pub(super) fn has(&self, fd: Fd) -> bool {
+    fn has(&self, fd: Fd) -> bool {
         self.files.contains_key(&fd)
     }
 
-    /// Answers a syscall from the state of its file.
-    pub(super) fn on_query(
-        &mut self,
-        current: &mut Current,
-        call: &Syscall,
-    ) -> io::Result<Option<Action>> {
+    /// Whether the state of this file is current.
+    pub(super) fn is_writing(&mut self, current: &Current, fd: Fd) -> bool {
         self.check_version(current);
-        let fd = call.fd();
-        let (Some(file), Some(query)) = (self.files.get(&fd), as_query(current, call)) else {
-            return Ok(None);
-        };
-        let result = match query {
-            FileOp::IsTerminal => Some(-i64::from(abi::ENOTTY)),
-            FileOp::Stat { buffer, .. } => (self.status.as_ref())
-                .filter(|(of, _, stamp)| *of == fd && stamp.is_valid(current.version()))
-                .and_then(|(_, status, _)| current.memory().write(buffer, status).ok())
-                .map(|()| 0),
-            FileOp::Seek { offset, whence } => {
-                let target = file.offset.and_then(|now| seek_target(now, offset, whence));
-                match target {
-                    Some(target) if file.offset == Some(target) => Some(target as i64),
-                    Some(target) => self
-                        .defer(current, fd, Output::Seek(target))?
-                        .then_some(target as i64),
-                    None => None,
-                }
-            }
-            _ => None,
-        };
-        Ok(result.map(Action::Reply))
+        self.has(fd)
     }
 
     /// Call when a request has passed the gate. Returns the result if it need not be sent.
     pub(super) fn on_request(
         &mut self,
         current: &mut Current,
+        files: &mut OpenFiles,
         call: &Syscall,
         forward: &mut Forward,
     ) -> io::Result<Option<i64>> {
@@ -190,13 +172,14 @@ impl Outputs {
                 return close(current, fd).map(|()| Some(0));
             }
             if let Some(data) = data_of(current, call, forward) {
+                let state = &mut files.get_or_add(current, fd).state;
                 let write = Write {
                     data: &data,
                     offset: (call.nr == abi::SYS_PWRITE64).then_some(call.args[3]),
                     counted_by: (flags & COUNTED != 0).then(|| current.deputy().base),
-                    may_merge: self.files[&fd].offset.is_some(),
+                    may_merge: state.offset.is_some(),
                 };
-                if self.defer(current, fd, Output::Write(write))? {
+                if self.defer(current, (fd, state), Output::Write(write))? {
                     current.load().count_bytes(data.len());
                     self.deferred_id = Some(call.id());
                     return Ok(Some(data.len() as i64));
@@ -232,7 +215,12 @@ impl Outputs {
     }
 
     /// Returns false if the syscall must wait for its result.
-    fn defer(&mut self, current: &mut Current, fd: Fd, output: Output) -> io::Result<bool> {
+    fn defer(
+        &mut self,
+        current: &mut Current,
+        (fd, state): (Fd, &mut State),
+        output: Output,
+    ) -> io::Result<bool> {
         let (len, start) = match output {
             Output::Write(it) => (WRITE_OVERHEAD + it.data.len(), it.offset.unwrap_or(0)),
             Output::Seek(target) => (WRITE_OVERHEAD, target),
@@ -253,13 +241,12 @@ impl Outputs {
                 return Ok(false);
             }
         }
-        let file = self.files.get_mut(&fd).expect("it may be deferred");
-        file.offset = file.offset.map(|offset| match output {
+        state.offset = state.offset.map(|offset| match output {
             Output::Seek(target) => target,
             Output::Write(it) if it.offset.is_none() => offset + it.data.len() as u64,
             _ => offset,
         });
-        (self.status, self.has_deferred) = (None, true);
+        (state.status, self.has_deferred) = (None, true);
         let flags = current.program_flag();
         current.deputy().output_later((fd, output), flags, area)?;
         Ok(true)
@@ -289,22 +276,31 @@ impl Outputs {
     }
 
     /// Call after a syscall of any thread that home has executed, once the fd table is up to date.
-    pub(super) fn on_result(&mut self, current: &mut Current, call: &Syscall) {
+    pub(super) fn on_result(
+        &mut self,
+        current: &mut Current,
+        files: &mut OpenFiles,
+        call: &Syscall,
+    ) {
         self.check_version(current);
         let asked = self.asked.take_if(|(id, _)| *id == call.id());
         match asked.and_then(|(_, state)| state) {
             Some(state) if state.is_regular() && !is_in_use(current, Fd::from_arg(state.fd)) => {
-                self.add(current, &state);
                 let is_new = matches!(call.nr, abi::SYS_OPEN | abi::SYS_OPENAT);
-                let (fd, stamp) = (Fd::from_arg(state.fd), Stamp::new(current.version()));
-                self.status = is_new.then(|| (fd, state.status(), stamp));
+                self.add(current, files, &state, is_new);
             }
             _ if self.deferred_id == Some(call.id()) || self.reads_other_file(current, call) => {}
             _ => self.clear(),
         }
     }
 
-    fn add(&mut self, current: &mut Current, state: &FileState) {
+    fn add(
+        &mut self,
+        current: &mut Current,
+        files: &mut OpenFiles,
+        state: &FileState,
+        is_new: bool,
+    ) {
         let (fd, now) = (Fd::from_arg(state.fd), Instant::now());
         let stat = FileStat::parse(&state.status());
         current.fds_mut().get_mut(fd).identify(&stat);
@@ -323,16 +319,19 @@ impl Outputs {
             state.open_flags().contains(OFlags::APPEND),
         );
         let mut is_exclusive = current.fds().get(fd).is_exclusive && !is_appending;
-        for other in self.files.values_mut().filter(|it| it.inode == inode) {
-            (other.offset, is_exclusive) = (None, false);
+        for (other, _) in self.files.iter().filter(|(_, it)| it.inode == inode) {
+            (files.get_or_add(current, *other).state.offset, is_exclusive) = (None, false);
         }
-        let file = OutputFile {
+        let limits = Limits {
             inode,
             size: stat.size,
-            offset: u64::try_from(state.offset).ok().filter(|_| is_exclusive),
             expires,
         };
-        self.files.insert(fd, file);
+        self.files.insert(fd, limits);
+        let (opened, file) = (Stamp::new(current.version()), files.get_or_add(current, fd));
+        let offset = u64::try_from(state.offset).ok().filter(|_| is_exclusive);
+        (file.state.file_type, file.backing) = (FileType::Writable, OutputFile { opened }.into());
+        (file.state).renew(Validity::Writing, offset, is_new.then(|| state.status()));
     }
 }
 
@@ -412,13 +411,11 @@ fn data_of<'a>(current: &Current, call: &Syscall, forward: &'a Forward) -> Optio
     (!data.is_empty()).then_some(data)
 }
 
-/// What a program usually asks about a file that it has opened.
-fn as_query(current: &Current, call: &Syscall) -> Option<FileOp> {
-    let is_empty = |path| current.memory().read_cstr(path, 1).is_ok();
-    let op = FileType::Regular.dispatch(call.nr, &call.args);
-    op.filter(|op| match *op {
-        FileOp::Stat { path, .. } => path.is_none_or(is_empty),
-        FileOp::IsTerminal | FileOp::Seek { .. } => true,
-        _ => false,
-    })
+/// Whether it is one of the syscalls that usually follow an open.
+fn is_query(current: &Current, call: &Syscall) -> bool {
+    let op = FileOp::decode(call, &current.memory()).map(|it| it.1);
+    matches!(
+        op,
+        Some(FileOp::Stat { .. } | FileOp::IsTerminal | FileOp::Seek { .. })
+    )
 }

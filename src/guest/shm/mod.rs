@@ -167,7 +167,7 @@ impl SharedMemory {
     ) -> io::Result<Action> {
         self.commit(current)?;
         let what = match usage {
-            Use::None | Use::Buffer => return Ok(forward::plan_syscall(current, call, 0)),
+            Use::None | Use::Buffer => return Ok(forward::plan_syscall(current, call)),
             Use::Futex => return Ok(futex::forward(current, call)),
             Use::Mapping if call.nr == abi::SYS_SHMDT => return mapping::detach(current, call),
             Use::Mapping => match mapping::change(current, call)? {

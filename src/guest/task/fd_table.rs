@@ -74,7 +74,7 @@ impl FdTable {
     }
 
     pub fn open_files(&self) -> impl Iterator<Item = u64> {
-        self.entries.values().filter_map(|info| info.file)
+        self.entries.values().filter_map(Descriptor::open_file)
     }
 
     pub fn proven_limit(&self) -> u32 {

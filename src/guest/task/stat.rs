@@ -123,6 +123,15 @@ impl Current<'_> {
         Ok(self.fds.get(fd).medium == Some(Medium::File))
     }
 
+    /// Whether no other fd in any process shares the file offset. The warden may have to find that out.
+    pub(crate) fn owns_offset(&mut self, fd: Fd) -> io::Result<bool> {
+        if !self.fds.get(fd).is_exclusive && !self.fds.has_sent() {
+            let is_alone = self.deputy().has_alone(fd.0)?;
+            self.fds.get_mut(fd).is_exclusive = is_alone;
+        }
+        Ok(self.fds.get(fd).is_exclusive)
+    }
+
     /// Adds the file's type and inode to the fd table, if the fd is open.
     pub(crate) fn identify(&mut self, fd: Fd) -> io::Result<()> {
         if let Ok(stat) = self.fstat(fd)? {

@@ -48,6 +48,12 @@ impl Test {
         ..Test::equals(0, NONE as u64, NONE as u64)
     };
 
+    /// The result is not negative.
+    pub const SUCCEEDED: Test = Test {
+        offset: 8,
+        ..Test::equals(0, 1 << 63, 0)
+    };
+
     /// Compares the bits in `mask` of the word at `offset` of the output.
     pub const fn equals(offset: usize, mask: u64, value: u64) -> Test {
         Test {

@@ -165,10 +165,9 @@ impl FreeFds {
         }
     }
 
-    /// Gives the program the lowest free number, if the next one is known too. Returns both.
-    pub fn take_with_next(&mut self) -> Option<(Fd, Fd)> {
-        let next = *self.free.iter().nth(1)?;
-        Some((self.free.pop_first()?, next))
+    pub fn lowest_two(&self) -> Option<[Fd; 2]> {
+        let mut free = self.free.iter().copied();
+        Some([free.next()?, free.next()?])
     }
 
     /// Gives the program the lowest free number from `min` on.

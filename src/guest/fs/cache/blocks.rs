@@ -8,29 +8,25 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use super::FileCache;
+use super::contents::Contents;
 use super::direct::DirectFile;
 use super::fetch::{Fetch, Fetched};
-use super::open_file::{FileOp, FileType, Read, View};
 use super::query::{Asked, MAX_PATH};
 use super::segment::{BLOCK, Extents, Lookup};
-use crate::cache::tally;
+use super::window::{Origin, Window};
 use crate::config::{Feature, Optimization};
 use crate::guest::forward;
-use crate::guest::task::{Current, FileStat, Thread};
+use crate::guest::fs::file::{Context, Read, State, Validity};
+use crate::guest::task::{Current, FileStat};
 use crate::migrate::deputy::script::{Arg, Step};
 use crate::sys::abi;
 use crate::sys::filesystems::Filesystem;
 use crate::sys::ids::Fd;
-use crate::syscall::GuestMemory;
 
 /// Smaller files can come with their open.
 pub const MIN_FILE: u64 = 255 << 10;
-/// The bytes after which reads count as sequential.
-const MIN_RUN: u64 = 128 << 10;
-/// A direct read of fewer bytes saves home less than it delays the program.
-const MIN_DIRECT: u64 = 16 << 10;
 /// A file of this node is given up once this many windows have differed from home's.
 const MAX_DIFFERENCES: u32 = 3;
 /// Each file has a buffer and an fd in the host.
@@ -39,368 +35,272 @@ const MAX_WINDOW: u64 = 4 * BLOCK;
 /// Home compares this much at a time, which stays in its CPU's cache.
 const PIECE: usize = 128 << 10;
 /// Room for a script, its deferred syscalls and a window. Home touches only what it sends.
-const AREA: u64 = (64 << 10) + MAX_WINDOW;
+pub const AREA: u64 = (64 << 10) + MAX_WINDOW;
 
-#[derive(Clone, Copy, PartialEq)]
-enum Sources {
-    All,
-    /// The node's cache would fetch a whole block.
-    Direct,
-}
-
+/// The node's own sources of one version of a file.
 pub struct Blocks {
     version: FileStat,
     direct: Option<DirectFile>,
     differences: u32,
     extents: Extents,
-    /// The file offset of `data`.
-    start: u64,
-    data: Vec<u8>,
-    /// All of `data` has come from `direct`.
-    is_direct: bool,
-    /// The file offsets in `data` that the program has read. Earlier ones may be outdated.
-    used: Range<u64>,
-}
-
-impl Blocks {
-    /// Returns false if the node's own file is not, or no longer, used.
-    fn read_directly(&mut self, offset: u64, len: usize) -> bool {
-        let Some(direct) = &mut self.direct else {
-            return false;
-        };
-        self.data.resize(len, 0);
-        match direct.file.read(offset, std::mem::take(&mut self.data)) {
-            Some(data) => self.data = data,
-            None => self.direct = None,
-        }
-        self.direct.is_some()
-    }
-
-    /// The rest of the window.
-    fn at(&self, offset: u64) -> &[u8] {
-        let rest = (offset >= self.used.end).then(|| (offset - self.start) as usize..);
-        rest.and_then(|rest| self.data.get(rest))
-            .unwrap_or_default()
-    }
+    /// The file cache counts these.
+    _slot: Arc<()>,
 }
 
 pub fn is_enabled(current: &Current) -> bool {
     Feature::SharedReads.is_enabled()
         && Optimization::Readahead.is_enabled()
         && current.host().node() != current.home().node
+        && !current.image().seat.private
 }
 
-impl FileCache {
+impl Contents {
+    /// Returns the number of bytes read. The node's cache fetches whole blocks, and so serves only reads
+    /// that are `large`.
     pub(super) fn read_blocks(
         &mut self,
-        current: &mut Current,
-        fd: Fd,
-        read: Read,
-    ) -> io::Result<Option<i64>> {
-        let file = self.files.get(current, fd);
-        let (run, is_shared) = file.map_or((0, false), |it| (it.sequential, it.is_shared));
-        if run >= MIN_RUN || read.len >= MIN_FILE {
-            self.read_from(current, fd, read, Sources::All)
-        } else if is_shared && run.max(read.len) >= MIN_DIRECT {
-            self.read_from(current, fd, read, Sources::Direct)
-        } else {
-            Ok(None)
+        state: &mut State,
+        cx: &mut Context,
+        read: &Read,
+        is_large: bool,
+    ) -> io::Result<Option<u64>> {
+        if cx.current.rolls_back_to_departure() {
+            return Ok(None);
         }
-    }
-
-    /// Serves a direct read although other threads are active, as they are in a Parquet reader. They
-    /// may learn anything at any time, so no result is reused.
-    pub(super) fn read_beside_threads(
-        &mut self,
-        current: &mut Current,
-        fd: Fd,
-        op: Option<FileOp>,
-    ) -> io::Result<Option<i64>> {
-        let Some(FileOp::Read(read)) = op else {
+        if self.blocks.is_none() && self.sent >= self.search_at {
+            self.search_at = self.sent.saturating_mul(2).max(8 * BLOCK);
+            self.find_blocks(cx, read)?;
+        }
+        let Some(blocks) = (self.blocks.as_mut()).filter(|it| is_large || it.direct.is_some())
+        else {
             return Ok(None);
         };
-        let has_offset =
-            read.offset.is_some() || current.threads().iter().all(Thread::has_idle_deputy);
-        if read.len < MIN_DIRECT
-            || !has_offset
-            || !self.may_run_script(current)
-            || !self.mounts.has_shared()
-        {
-            return Ok(None);
+        let count = blocks.read(&mut self.window, state, cx, read)?;
+        if count.is_none() {
+            (self.blocks, self.window) = Default::default();
         }
-        current.invalidate_caches();
-        let count = self.read_from(current, fd, read, Sources::Direct)?;
-        current.invalidate_caches();
         Ok(count)
     }
 
-    fn read_from(
-        &mut self,
-        current: &mut Current,
-        fd: Fd,
-        read: Read,
-        sources: Sources,
-    ) -> io::Result<Option<i64>> {
-        if current.rolls_back_to_departure() {
-            return Ok(None);
+    fn find_blocks(&mut self, cx: &mut Context, read: &Read) -> io::Result<()> {
+        if !is_enabled(cx.current) || Arc::strong_count(&cx.cache.block_slots) > MAX_FILES {
+            return Ok(());
         }
-        let file = self.files.get_or_add(current, fd);
-        let mut blocks = file.blocks.take();
-        if blocks.is_none() && file.forwarded >= file.search_at {
-            file.search_at = file.forwarded.saturating_mul(2).max(8 * BLOCK);
-            blocks = self.find_source(current, fd, read)?;
-        }
-        let copied = match &mut blocks {
-            Some(it) if sources == Sources::Direct && it.direct.is_none() => {
-                self.files.set_blocks(current, fd, blocks);
-                return Ok(None);
-            }
-            Some(blocks) => self.copy_out(current, fd, blocks, read)?,
-            None => return Ok(None),
+        let Some((version, offset, shared_path)) = identify(cx)? else {
+            self.search_at = u64::MAX;
+            return Ok(());
         };
-        self.files.set_blocks(current, fd, copied.and(blocks));
-        match copied {
-            Some((start, count)) => self.finish_read(current, fd, read, start, count),
-            None => Ok(None),
+        if read.offset.is_none() && !cx.current.owns_offset(cx.fd)? {
+            return Ok(());
         }
-    }
-
-    fn find_source(
-        &mut self,
-        current: &mut Current,
-        fd: Fd,
-        read: Read,
-    ) -> io::Result<Option<Blocks>> {
-        if !is_enabled(current) || self.files.attached() >= MAX_FILES {
-            return Ok(None);
-        }
-        let Some((version, offset, shared_path)) = self.identify(current, fd)? else {
-            self.files.get_or_add(current, fd).search_at = u64::MAX;
-            return Ok(None);
-        };
-        if read.offset.is_none() && !current.fds().get(fd).is_exclusive {
-            if current.fds().has_sent() || !current.deputy().has_alone(fd.0)? {
-                return Ok(None);
-            }
-            current.fds_mut().get_mut(fd).is_exclusive = true;
-        }
-        self.files.get_or_add(current, fd).is_shared = shared_path.is_some();
-        Ok(Some(Blocks {
+        self.is_shared = shared_path.is_some();
+        self.window = Window::default();
+        self.window.restart(Origin::Readahead, offset);
+        self.blocks = Some(Blocks {
             version,
             direct: match shared_path {
-                Some(path) => self.mounts.open(current, (fd, &path), version)?,
+                Some(path) => (cx.cache.mounts).open(cx.current, (cx.fd, &path), version)?,
                 None => None,
             },
             differences: 0,
-            is_direct: false,
-            extents: Extents::new(version.identity(current.home().node)),
-            start: offset,
-            data: Vec::new(),
-            used: offset..offset,
-        }))
+            extents: Extents::new(version.identity(cx.current.home().node)),
+            _slot: Arc::clone(&cx.cache.block_slots),
+        });
+        Ok(())
     }
+}
 
-    /// Finds the file's type. If it may have a source, returns its status and offset, and its path
-    /// if it is on shared storage.
-    fn identify(
-        &mut self,
-        current: &mut Current,
-        fd: Fd,
-    ) -> io::Result<Option<(FileStat, u64, Option<PathBuf>)>> {
-        self.predictor.end_run();
-        let mut fetch = self.begin(current);
-        let [offset, stat] = ask_state(&mut fetch, fd);
-        let script = &mut fetch.script;
-        let statfs = Asked::fstatfs(script, Arg::Word(fd.arg())).step;
-        let flags = script.call(abi::SYS_FCNTL, &[fd.arg(), abi::F_GETFL].map(Arg::Word));
-        let link = script.input(format!("/proc/thread-self/fd/{fd}").as_bytes());
-        let args = [link, Arg::Counted(MAX_PATH), Arg::Word(MAX_PATH as u64)];
-        let path = script.call(abi::SYS_READLINK, &args);
-        let fetched = self.request(current, fetch, None)?;
-        let (Some(stat), Some(statfs), Some(flags)) = (
-            fetched.output(stat),
-            fetched.output(statfs),
-            fetched.value(flags),
-        ) else {
-            return Ok(None);
-        };
-        let (stat, filesystem) = (FileStat::parse(stat), Filesystem::parse(statfs));
-        let is_plain =
-            stat.is_regular() && flags as u64 & (abi::O_ACCMODE | abi::O_DIRECT | abi::O_PATH) == 0;
-        if !is_plain {
-            self.files.get_or_add(current, fd).file_type = FileType::Other;
-        }
-        let is_supported = filesystem.is_local() || filesystem.is_shared();
-        let offset = fetched.value(offset).unwrap_or(0) as u64;
-        let path = fetched.output(path).filter(|_| filesystem.is_shared());
-        let path = path.map(|it| OsStr::from_bytes(it).into());
-        Ok((is_plain && is_supported && stat.size >= MIN_FILE).then_some((stat, offset, path)))
-    }
+/// If a file may have a source on this node, returns its status and offset, and its path if it is on shared
+/// storage.
+fn identify(cx: &mut Context) -> io::Result<Option<(FileStat, u64, Option<PathBuf>)>> {
+    let fd = cx.fd;
+    cx.cache.predictor.end_run();
+    let mut fetch = cx.cache.begin(cx.current);
+    let [offset, stat] = ask_state(&mut fetch, fd);
+    let script = &mut fetch.script;
+    let statfs = Asked::fstatfs(script, Arg::Word(fd.arg())).step;
+    let flags = script.call(abi::SYS_FCNTL, &[fd.arg(), abi::F_GETFL].map(Arg::Word));
+    let link = script.input(format!("/proc/thread-self/fd/{fd}").as_bytes());
+    let args = [link, Arg::Counted(MAX_PATH), Arg::Word(MAX_PATH as u64)];
+    let path = script.call(abi::SYS_READLINK, &args);
+    let fetched = cx.cache.request(cx.current, fetch, None)?;
+    let (Some(stat), Some(statfs), Some(flags)) = (
+        fetched.output(stat),
+        fetched.output(statfs),
+        fetched.value(flags),
+    ) else {
+        return Ok(None);
+    };
+    let (stat, filesystem) = (FileStat::parse(stat), Filesystem::parse(statfs));
+    let is_plain =
+        stat.is_regular() && flags as u64 & (abi::O_ACCMODE | abi::O_DIRECT | abi::O_PATH) == 0;
+    let is_supported = filesystem.is_local() || filesystem.is_shared();
+    let offset = fetched.value(offset).unwrap_or(0) as u64;
+    let path = fetched.output(path).filter(|_| filesystem.is_shared());
+    let path = path.map(|it| OsStr::from_bytes(it).into());
+    Ok((is_plain && is_supported && stat.size >= MIN_FILE).then_some((stat, offset, path)))
+}
 
-    /// Returns the offset and the number of the bytes read, or `None` to give up the source.
-    fn copy_out(
+impl Blocks {
+    /// Returns the number of bytes read, or `None` if these sources must be given up.
+    fn read(
         &mut self,
-        current: &mut Current,
-        fd: Fd,
-        blocks: &mut Blocks,
-        read: Read,
-    ) -> io::Result<Option<(u64, u64)>> {
-        let used = |blocks: &Blocks| blocks.used.end - blocks.used.start;
+        window: &mut Window,
+        state: &mut State,
+        cx: &mut Context,
+        read: &Read,
+    ) -> io::Result<Option<u64>> {
+        let used = |window: &Window| window.used.end - window.used.start;
+        let is_own = matches!(window.origin, Origin::NodeCache | Origin::Mount);
         // The same request finds the file offset, which is probably where the last read ended.
-        let guess = read.offset.unwrap_or(blocks.used.end);
-        if self.view(current, fd).is_none()
-            && !self.load(current, fd, blocks, guess, read.len.max(used(blocks)))?
-        {
+        let guess = read.offset.unwrap_or(window.used.end);
+        let wanted = guess..guess + read.len.max(used(window));
+        if !(is_own && state.is_valid(cx) || self.load(window, state, cx, wanted)?) {
             return Ok(None);
         }
-        let view = self
-            .files
-            .get(current, fd)
-            .and_then(|file| file.view.as_ref());
-        let Some(start) = read.offset.or(view.and_then(|view| view.offset)) else {
+        let Some(start) = read.offset.or(state.offset) else {
             return Ok(None);
         };
-        let (mut offset, end) = (start, blocks.version.size.min(start + read.len));
+        let (mut offset, end) = (start, self.version.size.min(start + read.len));
         while offset < end {
-            let ahead = if offset == blocks.used.end {
-                2 * used(blocks)
-            } else {
-                0
-            };
-            if blocks.at(offset).is_empty()
-                && !self.load(current, fd, blocks, offset, ahead.max(end - offset))?
+            let available = |window: &Window| window.rest(offset).map_or(0, <[u8]>::len) as u64;
+            let ahead = 2 * used(window) * u64::from(offset == window.used.end);
+            if available(window) == 0
+                && !self.load(window, state, cx, offset..end.max(offset + ahead))?
             {
                 return Ok(None);
             }
-            let (data, address) = (blocks.at(offset), read.buffer.wrapping_add(offset - start));
-            let data = &data[..data.len().min((end - offset) as usize)];
-            if current.memory().write(address, data).is_err() {
+            let (memory, next) = (cx.current.memory(), end.min(offset + available(window)));
+            if (window.copy(&memory, (read, offset - start), offset..next)).is_none() {
                 return Ok(None);
             }
-            if blocks.is_direct {
-                tally::add_direct(data.len() as u64);
-            }
-            offset += data.len() as u64;
-            blocks.used.end = offset;
+            offset = next;
         }
-        Ok(Some((start, offset - start)))
+        Ok(Some(offset - start))
     }
 
-    /// Moves the window to `offset`, with about `len` bytes. It is empty only at the end of the file.
+    /// Moves the window to about the `wanted` offsets. It is empty only at the end of the file.
     fn load(
         &mut self,
-        current: &mut Current,
-        fd: Fd,
-        blocks: &mut Blocks,
-        offset: u64,
-        len: u64,
+        window: &mut Window,
+        state: &mut State,
+        cx: &mut Context,
+        wanted: Range<u64>,
     ) -> io::Result<bool> {
-        let (version, rest) = (blocks.version, blocks.version.size.saturating_sub(offset));
-        let len = len.min(MAX_WINDOW).min(rest) as usize;
-        (blocks.start, blocks.used) = (offset, offset..offset);
+        let (version, offset) = (self.version, wanted.start);
+        let len = (wanted.end.min(version.size).saturating_sub(offset)).min(MAX_WINDOW) as usize;
+        state.validity = Validity::Never;
+        window.restart(Origin::NodeCache, offset);
         if len == 0 {
-            blocks.data.clear();
+            window.data.clear();
+        } else if self.read_directly(window, len) {
+            window.origin = Origin::Mount;
         }
-        blocks.is_direct = len > 0 && blocks.read_directly(offset, len);
-        if len == 0 || blocks.direct.as_ref().is_some_and(|it| it.is_proven) {
-            let fetch = self.begin(current);
-            return Ok(self.validate(current, fd, &version, fetch, None)?.is_some());
+        if len == 0 || self.direct.as_ref().is_some_and(|it| it.is_proven) {
+            let fetch = cx.cache.begin(cx.current);
+            return Ok(validate(&version, state, cx, fetch, None)?.is_some());
         }
-        let (data, window) = (&mut blocks.data, (fd, &version));
-        if blocks.is_direct {
-            let sent = self.confirm(current, window, (offset, data), None)?;
+        if window.origin == Origin::Mount {
+            let sent = confirm(&version, window, state, cx, None)?;
             // A few differences may be writes that have not left home yet.
-            blocks.is_direct = sent == Some(0);
-            blocks.differences += u32::from(!blocks.is_direct);
-            (blocks.direct).take_if(|_| blocks.differences == MAX_DIFFERENCES);
+            if sent != Some(0) {
+                window.origin = Origin::NodeCache;
+                self.differences += 1;
+                (self.direct).take_if(|_| self.differences == MAX_DIFFERENCES);
+            }
             return Ok(sent.is_some());
         }
-        let Some(lookup) = blocks.extents.read(current, offset, len, data) else {
+        let Some(lookup) = self.extents.read(cx.current, offset, len, &mut window.data) else {
             return Ok(false);
         };
         if matches!(lookup, Lookup::Miss(_)) {
-            blocks.start -= offset % BLOCK;
-            data.resize(BLOCK.min(version.size - blocks.start) as usize, 0);
+            window.start -= offset % BLOCK;
+            let len = BLOCK.min(version.size - window.start);
+            window.data.resize(len as usize, 0);
         }
-        let sent = self.confirm(current, window, (blocks.start, data), Some(&lookup))?;
+        let sent = confirm(&version, window, state, cx, Some(&lookup))?;
         if sent.is_some() {
             lookup.finish();
         }
         Ok(sent.is_some())
     }
 
-    /// Makes `data`, and its block in the node's cache, equal to the file at home from `start` on.
-    /// Returns how many bytes that took, or `None` if the file has another version.
-    fn confirm(
-        &mut self,
-        current: &mut Current,
-        (fd, version): (Fd, &FileStat),
-        (start, data): (u64, &mut [u8]),
-        lookup: Option<&Lookup>,
-    ) -> io::Result<Option<usize>> {
-        let Some(area) = forward::staging_area(current, AREA)? else {
-            return Ok(None);
+    /// Returns false if the node's own file is not, or no longer, used.
+    fn read_directly(&mut self, window: &mut Window, len: usize) -> bool {
+        let Some(direct) = &mut self.direct else {
+            return false;
         };
-        let (mut fetch, offsets) = (self.begin(current), (start..).step_by(PIECE));
-        let reads = Vec::from_iter(data.chunks(PIECE).zip(offsets).map(|(piece, offset)| {
-            let [fd, len, at] = [fd.arg(), piece.len() as u64, offset].map(Arg::Word);
-            let args = [fd, Arg::Counted(piece.len()), len, at];
-            let step = fetch.script.call(abi::SYS_PREAD64, &args);
-            if !matches!(lookup, Some(Lookup::Miss(_))) {
-                fetch.script.expect(step, piece);
-            }
-            (step, offset)
-        }));
-        let Some(fetched) = self.validate(current, fd, version, fetch, Some(area..area + AREA))?
-        else {
-            return Ok(None);
-        };
-        let mut total = 0;
-        for (piece, (step, offset)) in data.chunks_mut(PIECE).zip(reads) {
-            if fetched.value(step) != Some(piece.len() as i64) {
-                return Ok(None);
-            }
-            if let Some(sent) = fetched.results.sent(step) {
-                piece.copy_from_slice(sent);
-                lookup.inspect(|it| it.write(offset, sent));
-                total += sent.len();
-            }
+        window.data.resize(len, 0);
+        match (direct.file).read(window.start, std::mem::take(&mut window.data)) {
+            Some(data) => window.data = data,
+            None => self.direct = None,
         }
-        current.deputy().reuse(fetched.results.into_buffer());
-        Ok(Some(total))
+        self.direct.is_some()
     }
+}
 
-    /// Runs a script and renews the file's view. Returns `None` if the file has another version.
-    fn validate(
-        &mut self,
-        current: &mut Current,
-        fd: Fd,
-        version: &FileStat,
-        mut fetch: Fetch,
-        area: Option<Range<u64>>,
-    ) -> io::Result<Option<Fetched>> {
-        // The program's reads move the file offset.
-        fetch.script.commit();
-        let [offset, stat] = ask_state(&mut fetch, fd);
-        let fetched = self.request(current, fetch, area)?;
-        let stat = fetched.output(stat);
-        let Some(stat) = stat.filter(|it| FileStat::parse(it).is_same_version(version)) else {
+/// Makes the window, and its block in the node's cache, equal to the file at home. Returns how many
+/// bytes that took, or `None` if the file has another version.
+fn confirm(
+    version: &FileStat,
+    window: &mut Window,
+    state: &mut State,
+    cx: &mut Context,
+    lookup: Option<&Lookup>,
+) -> io::Result<Option<usize>> {
+    let Some(area) = forward::staging_area(cx.current, AREA)? else {
+        return Ok(None);
+    };
+    let (fd, data) = (cx.fd, &mut window.data);
+    let (mut fetch, offsets) = (cx.cache.begin(cx.current), (window.start..).step_by(PIECE));
+    let reads = Vec::from_iter(data.chunks(PIECE).zip(offsets).map(|(piece, offset)| {
+        let [fd, len, at] = [fd.arg(), piece.len() as u64, offset].map(Arg::Word);
+        let args = [fd, Arg::Counted(piece.len()), len, at];
+        let step = fetch.script.call(abi::SYS_PREAD64, &args);
+        if !matches!(lookup, Some(Lookup::Miss(_))) {
+            fetch.script.expect(step, piece);
+        }
+        (step, offset)
+    }));
+    let Some(fetched) = validate(version, state, cx, fetch, Some(area..area + AREA))? else {
+        return Ok(None);
+    };
+    let mut total = 0;
+    for (piece, (step, offset)) in data.chunks_mut(PIECE).zip(reads) {
+        if fetched.value(step) != Some(piece.len() as i64) {
             return Ok(None);
-        };
-        let offset = fetched.value(offset).and_then(|it| it.try_into().ok());
-        let view = View {
-            fd,
-            position: self.batch.push_position(),
-            stat: stat.to_vec(),
-            has_access_time: true,
-            flags: None,
-            offset: offset.filter(|_| current.fds().get(fd).is_exclusive),
-            head: None,
-            origin: None,
-        };
-        self.files.set_view(current, view);
-        Ok(Some(fetched))
+        }
+        if let Some(sent) = fetched.results.sent(step) {
+            piece.copy_from_slice(sent);
+            lookup.inspect(|it| it.write(offset, sent));
+            total += sent.len();
+        }
     }
+    cx.current.deputy().reuse(fetched.results.into_buffer());
+    Ok(Some(total))
+}
+
+/// Runs a script and renews the file's state. Returns `None` if the file has another version.
+fn validate(
+    version: &FileStat,
+    state: &mut State,
+    cx: &mut Context,
+    mut fetch: Fetch,
+    area: Option<Range<u64>>,
+) -> io::Result<Option<Fetched>> {
+    // The program's reads move the file offset.
+    fetch.script.commit();
+    let [offset, stat] = ask_state(&mut fetch, cx.fd);
+    let fetched = cx.cache.request(cx.current, fetch, area)?;
+    let stat = fetched.output(stat);
+    let Some(stat) = stat.filter(|it| FileStat::parse(it).is_same_version(version)) else {
+        return Ok(None);
+    };
+    let offset = fetched.value(offset).and_then(|it| it.try_into().ok());
+    let offset = offset.filter(|_| cx.current.fds().get(cx.fd).is_exclusive);
+    let validity = Validity::Batch(cx.cache.batch.push_position());
+    state.renew(validity, offset, Some(stat.to_vec()));
+    Ok(Some(fetched))
 }
 
 /// The file offset and the status.

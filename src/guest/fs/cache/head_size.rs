@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::history::History;
-use super::open_file::Read;
 use super::store::key;
+use crate::guest::fs::file::Read;
 use crate::sys::ids::Fd;
 
 /// Sizes are counted in these. One covers the two reads of the dynamic loader.
@@ -88,7 +88,7 @@ impl HeadSize {
         self.last.as_ref().map(|last| last.fd)
     }
 
-    pub fn on_read(&mut self, fd: Fd, read: Read) {
+    pub fn on_read(&mut self, fd: Fd, read: &Read) {
         if let Some(last) = self.last.as_mut().filter(|last| last.fd == fd) {
             let end = read.offset.unwrap_or(last.wanted).saturating_add(read.len);
             last.wanted = last.wanted.max(end);
@@ -150,14 +150,7 @@ mod tests {
         let mut open = |name: &str, len| {
             let choice = sizes.choose(&history, None, name.as_bytes());
             sizes.on_open(Fd(3), choice, 9000);
-            sizes.on_read(
-                Fd(3),
-                Read {
-                    buffer: 0,
-                    len,
-                    offset: None,
-                },
-            );
+            sizes.on_read(Fd(3), &Read::new(vec![(0, len)], None).unwrap());
             choice.usage.units
         };
         assert_eq!([open("libc.so.6", 832), open("a.pyc", 9001)], [0, 1]);

@@ -7,14 +7,15 @@
 mod ahead;
 mod batch;
 mod blocks;
+mod contents;
 mod direct;
-mod fd_ops;
 mod fetch;
 mod head_size;
 mod history;
-mod open_file;
+mod listing;
 mod opening;
 mod path_ops;
+mod pipes;
 mod predict;
 mod query;
 mod readahead;
@@ -22,6 +23,7 @@ mod scan;
 mod segment;
 mod software;
 mod store;
+mod window;
 
 use std::io;
 use std::ops::Range;
@@ -30,22 +32,29 @@ use std::time::{Duration, Instant};
 
 use self::ahead::{FreeFds, OpenAhead};
 use self::batch::Batch;
+pub(crate) use self::batch::Position;
+pub(crate) use self::contents::Contents;
 use self::direct::{Heads, Mounts};
 use self::fetch::{Fetch, Fetched};
 use self::head_size::HeadSize;
 use self::history::History;
-use self::open_file::OpenFiles;
-pub(super) use self::open_file::{FileOp, FileType, seek_target};
+pub(crate) use self::listing::Listing;
+use self::path_ops::directory_key;
+pub(crate) use self::pipes::NewPipe;
+use self::pipes::Pipes;
 use self::predict::Predictor;
 use self::query::{CWD, Kind, Query, read_path};
-use self::readahead::Readahead;
 use self::scan::Scan;
+pub(crate) use self::software::ManifestFile;
 use self::software::{Served, Software};
 use self::store::key;
 use crate::cache::tally;
+use crate::config::Optimization;
+use crate::guest::fs::deferred::record_success;
+use crate::guest::fs::file::{Backing, FileOp, FileType, OpenFiles};
 use crate::guest::host::Syscall;
-use crate::guest::mm::{CachedStat, mapped_fd};
-use crate::guest::task::{Action, Current, Stamp, Task, Thread};
+use crate::guest::mm::mapped_fd;
+use crate::guest::task::{Action, Current, Stamp, Task, Thread, is_read};
 use crate::sys::abi::{self, ENOENT};
 use crate::sys::ids::{Fd, Pid};
 use crate::syscall::GuestMemory;
@@ -61,14 +70,17 @@ const MAX_LATENCY: Duration = Duration::from_millis(30);
 pub struct FileCache {
     software: Software,
     batch: Batch,
-    files: OpenFiles,
     predictor: Predictor,
     head_size: HeadSize,
     scan: Scan,
     ahead: OpenAhead,
-    readahead: Readahead,
+    pipes: Pipes,
     mounts: Mounts,
     heads: Heads,
+    /// Each file that has [`blocks::Blocks`] holds a reference.
+    block_slots: Arc<()>,
+    /// The number of results that the program has taken from batches.
+    hits: u64,
     /// The thread that has made most of the recent syscalls, and their number.
     streak: (Pid, u32),
     last_caller: Pid,
@@ -94,14 +106,15 @@ impl FileCache {
         FileCache {
             software: Software::default(),
             batch: Batch::default(),
-            files: OpenFiles::default(),
             predictor: Predictor::new(history, program),
             head_size: HeadSize::default(),
             scan: Scan::default(),
             ahead: OpenAhead::default(),
-            readahead: Readahead::default(),
+            pipes: Pipes::default(),
             mounts: Mounts::default(),
             heads: Heads::default(),
+            block_slots: Arc::default(),
+            hits: 0,
             streak: (Pid(0), 0),
             last_caller: Pid(0),
             is_cacheable: false,
@@ -115,7 +128,8 @@ impl FileCache {
     }
 
     /// A child has a separate history, since it usually does something else.
-    pub fn on_fork(&self, program: &str) -> FileCache {
+    pub fn on_fork(&mut self, program: &str) -> FileCache {
+        self.pipes.on_fork();
         self.successor(key((program, "child")))
     }
 
@@ -174,7 +188,8 @@ impl FileCache {
         Ok(())
     }
 
-    fn is_usable(&self, current: &Current) -> bool {
+    /// Whether the calling thread may use cached results, and make requests for new ones.
+    pub fn is_usable(&self, current: &Current) -> bool {
         let is_alone = current.is_single_threaded()
             || self.streak.0 == current.tid()
                 && self.streak.1 >= MIN_STREAK
@@ -183,27 +198,97 @@ impl FileCache {
     }
 
     fn may_run_script(&self, current: &Current) -> bool {
-        !self.scripts_fail
-            && !current.thread().has_signals()
-            && !current.is_leaving()
-            && !current.image().seat.private
+        !self.scripts_fail && !current.thread().has_signals() && !current.is_leaving()
+    }
+
+    /// Whether the results at `position` may be used. If so, earlier ones no longer may.
+    pub fn advance_to(&mut self, current: &Current, position: Position) -> bool {
+        self.is_usable(current) && self.batch.advance_to(position, current.version())
+    }
+
+    pub fn has_manifest(&self, current: &Current, generation: u64) -> bool {
+        self.is_usable(current) && self.software.is_continuous(current, generation)
+    }
+
+    pub fn hits(&self) -> u64 {
+        self.hits
+    }
+
+    pub fn has_blocks(&self) -> bool {
+        Arc::strong_count(&self.block_slots) > 1
+    }
+
+    /// Learns how the program uses its files, wherever the syscall is served.
+    pub fn on_file_op(&mut self, fd: Fd, file_type: FileType, op: &FileOp) {
+        self.is_cacheable =
+            matches!(file_type, FileType::Regular | FileType::Directory) && *op != FileOp::Map;
+        match op {
+            FileOp::Read(read) => self.head_size.on_read(fd, read),
+            FileOp::Stat { .. } => self.head_size.on_stat(fd),
+            FileOp::Close if self.head_size.last_fd() == Some(fd) => {
+                self.head_size.learn(self.predictor.history())
+            }
+            FileOp::Duplicate { .. } => self.duplicates_directories = true,
+            _ => {}
+        }
+    }
+
+    /// Queues a syscall on the fd of a file that the cache has opened. Cached results stay valid.
+    pub fn defer_fd_change(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        op: &FileOp,
+    ) -> io::Result<Option<i64>> {
+        let (fd, may_defer) = (call.fd(), Optimization::DeferredSyscalls.is_enabled());
+        let mut result = 0;
+        match *op {
+            _ if !self.is_usable(current) => return Ok(None),
+            FileOp::Duplicate { min } => {
+                self.check_continuity(current);
+                let new = current.may_defer().then(|| self.free_fds.take(min));
+                let Some(new) = new.flatten() else {
+                    return Ok(None);
+                };
+                current.deputy().give(fd.0, new.0, abi::O_CLOEXEC);
+                self.batch.forget(new);
+                result = new.0.into();
+            }
+            FileOp::Close if current.deputy().cancel_open(fd.arg()) => {}
+            // Closing releases locks, for which others may be waiting.
+            FileOp::Close if self.uses_locks => return Ok(None),
+            _ if may_defer => current.deputy().call_later(call.nr, call.args)?,
+            _ => return Ok(None),
+        }
+        if *op == FileOp::Close {
+            self.software.on_close(fd);
+            self.free_fds.on_close(fd);
+            self.batch.forget(fd);
+        }
+        record_success(current, call, result);
+        Ok(Some(result))
     }
 
     /// Serves a syscall that resolves a path, from the batch or with a new one.
-    pub fn on_path(&mut self, current: &mut Current, call: &Syscall) -> io::Result<Option<Action>> {
+    pub fn on_path(
+        &mut self,
+        current: &mut Current,
+        files: &mut OpenFiles,
+        call: &Syscall,
+    ) -> io::Result<Option<Action>> {
         if !self.is_usable(current) {
             return Ok(None);
         }
         if let Some(query) = Query::decode_open(call.nr, &call.args, &current.memory()) {
             return match self.software.on_path(current, call, &query)? {
                 Some(Served::Answer(answer)) => Ok(Some(Action::Reply(answer.value))),
-                Some(Served::Opened(fd, file_type)) => {
-                    self.files.get_or_add(current, fd).file_type = file_type;
+                Some(Served::Opened(fd, file)) => {
+                    files.insert(current, fd, *file);
                     Ok(Some(Action::ReplyCheckingFds(fd.0.into())))
                 }
                 None => {
-                    let query = self.locate(current, query);
-                    self.open(current, call, &query)
+                    let base = directory_key(current, files, query.fd);
+                    self.open(current, files, call, &Query { base, ..query })
                 }
             };
         }
@@ -218,8 +303,8 @@ impl FileCache {
         let answer = match self.software.on_path(current, call, &query)? {
             Some(Served::Answer(answer)) => Some(answer),
             _ => {
-                let query = self.locate(current, query);
-                self.answer(current, &query)?
+                let base = directory_key(current, files, query.fd);
+                self.answer(current, &Query { base, ..query })?
             }
         };
         Ok(answer
@@ -245,15 +330,10 @@ impl FileCache {
         Ok(self.searches_path)
     }
 
-    pub fn with_mapped_stat<T>(
-        &mut self,
-        current: &mut Current,
-        fd: Fd,
-        map: impl FnOnce(&mut Current, &mut CachedStat) -> T,
-    ) -> T {
+    /// Runs `map`, during which the program is neither waiting nor polling.
+    pub fn renewing<T>(&mut self, current: &mut Current, map: impl FnOnce(&mut Current) -> T) -> T {
         let was_valid = self.batch.is_valid(current.version());
-        let file = self.files.get_or_add(current, fd);
-        let result = map(current, &mut file.mapped_stat);
+        let result = map(current);
         if was_valid {
             self.batch.renew();
         }
@@ -312,19 +392,29 @@ impl FileCache {
     }
 
     /// Learns from a forwarded syscall.
-    pub fn on_result(&mut self, current: &mut Current, call: &Syscall, result: i64) {
+    pub fn on_result(
+        &mut self,
+        current: &mut Current,
+        files: &mut OpenFiles,
+        call: &Syscall,
+        result: i64,
+    ) {
         if !self.is_cacheable {
             self.predictor.end_run();
         }
         match (call.nr, result) {
-            (abi::SYS_READ | abi::SYS_PREAD64, 1..) => {
-                self.files.get_or_add(current, call.fd()).sequential += result as u64;
+            (nr, 0..) if is_read(nr) => {
+                let file = files.get(current, call.fd());
+                if let Some(Backing::Home(contents)) = file.map(|it| &mut it.backing) {
+                    contents.on_forwarded_read(current, result as u64);
+                }
             }
+            (abi::SYS_PIPE2, 0) => self.pipes.on_success(current, call),
             (abi::SYS_GETDENTS64, 1..) => {
                 let listing = current
                     .memory()
                     .read_vec(call.args[1], (result as usize).min(64 << 10));
-                let directory = self.files.get_or_add(current, call.fd()).path_key;
+                let directory = directory_key(current, files, call.fd());
                 self.scan.on_listing(directory, listing.unwrap_or_default());
             }
             (abi::SYS_EXECVE, _) if result == -i64::from(ENOENT) => {
@@ -337,7 +427,6 @@ impl FileCache {
             }
             _ => {}
         }
-        self.files.collect(current);
     }
 }
 

@@ -4,9 +4,9 @@ use super::ahead::{Guard, OpenAhead};
 use super::batch::{Batch, Position};
 use super::fetch::{Fetch, Fetched};
 use super::head_size::Choice;
-use super::open_file::{FirstRead, Head};
 use super::query::{Answer, Asked, Query};
 use super::store::key;
+use super::window::{FirstRead, Origin, Window};
 use crate::config::Optimization;
 use crate::guest::task::{Descriptor, FileStat};
 use crate::migrate::deputy::script::{Arg, Script, Step};
@@ -19,7 +19,7 @@ use crate::syscall::PAST_WARDEN;
 /// The buffer size of glibc's `readdir`.
 const LISTING_LEN: usize = 32 << 10;
 /// FIFOs, devices and generated files have no blocks. They may block or need emulation.
-const HAS_BLOCKS: Test = Test::differs(FileStat::BLOCKS, 0);
+pub const HAS_BLOCKS: Test = Test::differs(FileStat::BLOCKS, 0);
 
 pub struct AskedOpen {
     /// The `stat` that decides whether to open.
@@ -57,7 +57,8 @@ pub struct Opened {
     pub statfs: Option<(Position, Answer)>,
     /// `None` for a directory.
     pub choice: Option<Choice>,
-    pub head: Option<Head>,
+    /// The start of the file or directory.
+    pub(super) head: Option<(Position, Window)>,
     pub is_mappable: bool,
 }
 
@@ -219,13 +220,14 @@ impl AskedOpen {
                 // The status shares the position of the data only if the two agree.
                 let after = fetched.output(stat);
                 let after = after.filter(|it| FileStat::parse(it).is_same_version(&status));
-                let head = after.map(|after| Head {
-                    position,
+                let window = |after: &[u8]| Window {
+                    origin: Origin::Open,
                     data: data.to_vec(),
                     reaches_end: data.len() as u64 == status.size && data.len() < head_len(choice),
-                    cursor: 0,
                     first_read: repeat.or_else(|| Some(FirstRead::Reveal(after.to_vec()))),
-                });
+                    ..Window::default()
+                };
+                let head = after.map(|after| (position, window(after)));
                 (Some(choice), None, head)
             }
             // Listings of procfs must hide the channels.
@@ -235,13 +237,14 @@ impl AskedOpen {
                 let statfs = self.statfs.and_then(|it| it.answer(fetched));
                 let statfs = statfs.map(|answer| (batch.push_position(), answer));
                 let head = list.and_then(|[list, more]| {
-                    Some(Head {
-                        position: batch.push_position(),
+                    let window = Window {
+                        origin: Origin::Open,
                         data: fetched.output(list)?.to_vec(),
                         reaches_end: fetched.value(more) == Some(0),
-                        cursor: 0,
                         first_read: repeat,
-                    })
+                        ..Window::default()
+                    };
+                    Some((batch.push_position(), window))
                 });
                 (None, statfs, head)
             }

@@ -2,16 +2,18 @@
 
 use std::io;
 
+use super::contents::Contents;
 use super::fetch::{Fetch, Fetched};
 use super::head_size::Choice;
-use super::open_file::{FileType, View};
+use super::listing::Listing;
 use super::opening::{AskedOpen, Opened, contents_key, head_len, is_listed};
 use super::predict::{Anchor, MAX_RUN};
-use super::query::{Answer, Asked, CWD, Kind, Query, STATUS_FLAGS};
+use super::query::{Answer, Asked, CWD, Kind, Query};
 use super::{FileCache, blocks};
 use crate::cache::tally;
 use crate::config::Optimization;
 use crate::guest::fs::deferred::record_success;
+use crate::guest::fs::file::{Backing, FileType, OpenFile, OpenFiles, Validity};
 use crate::guest::host::Syscall;
 use crate::guest::task::{Action, Current, FileStat, padded};
 use crate::migrate::deputy::script::{Arg, Step};
@@ -31,23 +33,29 @@ enum Prediction {
 
 /// The rest of a script, after the query that the program is waiting for.
 #[derive(Default)]
-struct Predictions {
+pub(super) struct Predictions {
     queries: Vec<(Query, Prediction)>,
     /// The syscalls that open spare fds.
     spares: Vec<Step>,
     anchor: Option<Anchor>,
 }
 
-impl FileCache {
-    /// Completes a decoded query with what is known of its directory fd.
-    pub(super) fn locate(&mut self, current: &Current, query: Query) -> Query {
-        let base = self
-            .files
-            .get(current, query.fd)
-            .map_or(0, |it| it.path_key);
-        Query { base, ..query }
+impl Predictions {
+    pub(super) fn without_anchor(self) -> Predictions {
+        let anchor = None;
+        Predictions { anchor, ..self }
     }
+}
 
+/// The [`Query::base`] of paths that are relative to `fd`.
+pub(super) fn directory_key(current: &Current, files: &mut OpenFiles, fd: Fd) -> u64 {
+    match files.get(current, fd).map(|it| &it.backing) {
+        Some(Backing::Directory(listing)) => listing.path_key,
+        _ => 0,
+    }
+}
+
+impl FileCache {
     pub(super) fn answer(
         &mut self,
         current: &mut Current,
@@ -60,7 +68,7 @@ impl FileCache {
             self.scan.on_query(query);
             self.predictor.on_query(asked);
             let answer = answer.clone();
-            self.on_hit(current);
+            self.hits += 1;
             return Ok(Some(answer));
         }
         let mut fetch = self.begin(current);
@@ -76,17 +84,18 @@ impl FileCache {
     pub(super) fn open(
         &mut self,
         current: &mut Current,
+        files: &mut OpenFiles,
         call: &Syscall,
         query: &Query,
     ) -> io::Result<Option<Action>> {
-        if let Some(fd) = self.take_opened(current, call, query)? {
+        if let Some(fd) = self.take_opened(current, files, call, query)? {
             return Ok(Some(Action::ReplyCheckingFds(fd.0.into())));
         }
         if let Some((asked, answer)) = self.batch.take(&query.lookup(), current.version())
             && answer.is_missing()
         {
             self.predictor.on_query(asked);
-            self.on_hit(current);
+            self.hits += 1;
             return Ok(Some(Action::error(ENOENT)));
         }
         if !Optimization::OpenBatching.is_enabled()
@@ -116,10 +125,10 @@ impl FileCache {
             self.free_fds.take(fd);
             let opened = asked.finish(query, &fetched, &mut self.batch, &mut self.ahead);
             let head = opened.as_ref().and_then(|it| it.head.as_ref());
-            if let Some(data) = direct.filter(|it| head.is_some_and(|head| head.data == *it)) {
+            if let Some(data) = direct.filter(|it| head.is_some_and(|(_, head)| head.data == *it)) {
                 tally::add_direct(data.len() as u64);
             }
-            self.on_open(current, call, query, (fd, opened))?;
+            self.on_open(current, files, (call, query), fd, opened)?;
             Some(Action::ReplyCheckingFds(fd.0.into()))
         } else if asked.value(&fetched) == Some(-i64::from(ENOENT)) {
             self.predictor.on_query(&query.lookup());
@@ -146,6 +155,7 @@ impl FileCache {
     fn take_opened(
         &mut self,
         current: &mut Current,
+        files: &mut OpenFiles,
         call: &Syscall,
         query: &Query,
     ) -> io::Result<Option<Fd>> {
@@ -161,9 +171,9 @@ impl FileCache {
         self.batch.forget(fd);
         self.ahead.window(opened.choice.is_none()).on_use();
         self.scan.on_query(query);
-        self.on_hit(current);
+        self.hits += 1;
         let anchor = self.predictor.anchor(query);
-        self.on_open(current, call, query, (fd, Some(opened)))?;
+        self.on_open(current, files, (call, query), fd, Some(opened))?;
         self.predictor.on_request(anchor);
         Ok(Some(fd))
     }
@@ -171,9 +181,10 @@ impl FileCache {
     fn on_open(
         &mut self,
         current: &mut Current,
-        call: &Syscall,
-        query: &Query,
-        (fd, opened): (Fd, Option<Opened>),
+        files: &mut OpenFiles,
+        (call, query): (&Syscall, &Query),
+        fd: Fd,
+        opened: Option<Opened>,
     ) -> io::Result<()> {
         record_success(current, call, fd.0.into());
         self.predictor.on_open(query);
@@ -187,20 +198,11 @@ impl FileCache {
         let Some(opened) = opened else {
             return Ok(());
         };
-        let (status, file) = (
-            FileStat::parse(&opened.stat),
-            self.files.get_or_add(current, fd),
-        );
-        file.can_read_ahead = Some(status.is_regular());
-        if status.size < blocks::MIN_FILE {
-            file.search_at = u64::MAX;
-        }
-        if let Some(choice) = opened.choice {
+        let status = FileStat::parse(&opened.stat);
+        let mut file = if let Some(choice) = opened.choice {
+            let is_shared = self.ahead.is_shared(status.dev) && blocks::is_enabled(current);
             self.software.on_open(query, &status);
-            file.file_type = FileType::Regular;
-            file.is_shared = self.ahead.is_shared(status.dev) && blocks::is_enabled(current);
-            (self.heads).on_open(&mut self.mounts, query, status, file.is_shared);
-            file.mapped_stat = self.batch.stamp().map(|stamp| (status, stamp));
+            (self.heads).on_open(&mut self.mounts, query, status, is_shared);
             self.head_size.learn(self.predictor.history());
             self.head_size.on_open(fd, choice, status.size);
             let info = current.fds_mut().get_mut(fd);
@@ -209,69 +211,32 @@ impl FileCache {
             if let Some(proven) = &mut info.proven {
                 proven.seeks = true;
             }
+            let contents = Contents {
+                window: opened.head.map(|it| it.1).unwrap_or_default(),
+                open: Some((query.clone(), choice)),
+                is_shared,
+                search_at: u64::MAX * u64::from(status.size < blocks::MIN_FILE),
+                ..Contents::default()
+            };
+            OpenFile::new(FileType::Regular, contents)
         } else {
-            (file.file_type, file.path_key) = (FileType::Directory, query.path_key());
-            self.scan.on_directory_open(file.path_key);
-        }
-        if let Some((position, answer)) = opened.statfs {
-            let query = self.locate(current, Query::new(Kind::Fstatfs, fd, Vec::new()));
-            self.batch.set(position, query, answer);
-        }
-        let view = View {
-            fd,
-            position: opened.position,
-            stat: opened.stat,
-            has_access_time: true,
-            flags: Some(u64::from(query.flags) & STATUS_FLAGS | abi::O_LARGEFILE),
-            offset: Some(0),
-            head: opened.head,
-            origin: opened.choice.map(|choice| (query.clone(), choice)),
-        };
-        self.files.set_view(current, view);
-        Ok(())
-    }
-
-    /// Revalidates the view that came with an open if it has expired: once, or on shared storage
-    /// until the first read. That request replaces one for each further syscall on the file.
-    pub(super) fn revalidate(&mut self, current: &mut Current, fd: Fd) -> io::Result<()> {
-        let view = self.files.get(current, fd).and_then(|it| it.view.as_mut());
-        let Some((query, choice)) = view
-            .filter(|view| self.batch.has_expired_at(view.position, current.version()))
-            .and_then(|view| view.origin.take())
-        else {
-            return Ok(());
-        };
-        log::trace!("revalidating fd {fd}");
-        let mut fetch = self.begin(current);
-        let asked = AskedOpen::again(&mut fetch, &query, fd, choice, &self.ahead);
-        let (mut predictions, fetched) = self.request_ahead(current, fetch, &query)?;
-        let file = self.files.get_or_add(current, fd);
-        if let Some(opened) = asked.finish(&query, &fetched, &mut self.batch, &mut self.ahead)
-            && let Some(view) = &mut file.view
-        {
-            file.mapped_stat = self
-                .batch
-                .stamp()
-                .map(|stamp| (FileStat::parse(&opened.stat), stamp));
-            (view.position, view.stat, view.head) = (opened.position, opened.stat, opened.head);
-            view.has_access_time = true;
-            // A forwarded read would have home send what this node has read itself.
-            if file.is_shared && view.offset == Some(0) {
-                view.origin = Some((query, choice));
+            let (path_key, entries) = (query.path_key(), opened.head);
+            self.scan.on_directory_open(path_key);
+            if let Some((position, answer)) = opened.statfs {
+                let (base, query) = (path_key, Query::new(Kind::Fstatfs, fd, Vec::new()));
+                self.batch.set(position, Query { base, ..query }, answer);
             }
-        }
-        // The open is already recorded.
-        predictions.anchor = None;
-        self.keep(current, predictions, fetched);
+            let listing = Listing {
+                path_key,
+                fd,
+                entries,
+            };
+            OpenFile::new(FileType::Directory, listing)
+        };
+        (file.state).renew(Validity::Batch(opened.position), Some(0), Some(opened.stat));
+        file.state.flags = Some(query.status_flags());
+        files.insert(current, fd, file);
         Ok(())
-    }
-
-    /// The status that `mmap` would use precedes the result that was just taken.
-    fn on_hit(&mut self, current: &Current) {
-        let fd = self.head_size.last_fd();
-        if let Some(file) = fd.and_then(|fd| self.files.get(current, fd)) {
-            file.mapped_stat = None;
-        }
     }
 
     /// `None` for a directory.
@@ -284,7 +249,7 @@ impl FileCache {
     }
 
     /// Runs the script of `first` with its likely successors.
-    fn request_ahead(
+    pub(super) fn request_ahead(
         &mut self,
         current: &mut Current,
         mut fetch: Fetch,
@@ -350,7 +315,12 @@ impl FileCache {
     }
 
     /// Adds the results of the predictions to the batch.
-    fn keep(&mut self, current: &mut Current, predictions: Predictions, fetched: Fetched) {
+    pub(super) fn keep(
+        &mut self,
+        current: &mut Current,
+        predictions: Predictions,
+        fetched: Fetched,
+    ) {
         self.predictor.on_request(predictions.anchor);
         for (query, prediction) in predictions.queries {
             match prediction {

@@ -15,8 +15,7 @@ pub const CWD: Fd = Fd(abi::AT_FDCWD);
 pub const MAX_PATH: usize = 512;
 const MAX_LINK: usize = 128;
 /// The flags that `F_GETFL` reports, and all that a batched open may have.
-pub const STATUS_FLAGS: u64 =
-    abi::O_LARGEFILE | abi::O_NONBLOCK | abi::O_NOFOLLOW | abi::O_DIRECTORY;
+const STATUS_FLAGS: u64 = abi::O_LARGEFILE | abi::O_NONBLOCK | abi::O_NOFOLLOW | abi::O_DIRECTORY;
 const PLAIN_FLAGS: u64 = STATUS_FLAGS | abi::O_CLOEXEC | abi::O_NOCTTY;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -159,6 +158,11 @@ impl Query {
 
     pub fn has_flags(&self, flags: u64) -> bool {
         u64::from(self.flags) & flags == flags
+    }
+
+    /// The result of `F_GETFL` after a plain open.
+    pub fn status_flags(&self) -> u64 {
+        u64::from(self.flags) & STATUS_FLAGS | abi::O_LARGEFILE
     }
 
     pub fn is_plain_open(&self) -> bool {

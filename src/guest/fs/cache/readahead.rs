@@ -1,376 +1,204 @@
-//! Readahead for sequential reads.
+//! Fills a file's window from home during sequential reads.
 //!
-//! `read` moves the file offset at home, so it reads ahead only if no other process shares that
-//! offset. The offset is moved back when unread data is dropped.
+//! `read` moves the file offset at home, so it reads ahead only if no other process shares that offset.
 
 use std::io;
-use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use super::open_file::OpenFile;
+use super::blocks;
+use super::contents::Contents;
+use super::opening::HAS_BLOCKS;
+use super::query::Asked;
+use super::window::Origin;
 use crate::config::Optimization;
-use crate::guest::fs::cache::FileCache;
-use crate::guest::host::Syscall;
-use crate::guest::task::{Current, Forwarded, Stamp, Version, padded};
+use crate::guest::forward;
+use crate::guest::fs::file::{Context, Read, State, Validity};
+use crate::guest::task::{FileStat, Version};
+use crate::migrate::deputy::script::Arg;
 use crate::sys::abi;
-use crate::sys::ids::Fd;
-use crate::syscall::GuestMemory;
+use crate::sys::stub::script::Test;
 
 /// The window holds what the program is expected to read in this time.
 const HORIZON: Duration = Duration::from_millis(10);
 const MAX_BYTES: u64 = 1 << 20;
-/// Sequential reads before readahead starts. The threshold doubles when a window is wasted.
-const MIN_THRESHOLD: u32 = 4;
-const MAX_THRESHOLD: u32 = 1024;
+/// A larger window needs a staging area.
+const MAX_INLINE: u64 = 256 << 10;
+/// Sequential reads before readahead starts. The number doubles with each wasted window.
+const MIN_READS: u32 = 4;
+const MAX_DOUBLINGS: u32 = 8;
+/// Only a run this long justifies the warden's scan for other users of the file offset.
+const LONG_RUN: u32 = 32;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Read {
-    nr: u64,
-    fd: Fd,
-    buffer: u64,
-    len: u64,
-    /// 0 for `read`.
-    offset: u64,
-}
-
-impl Read {
-    fn of(call: &Syscall) -> Option<Read> {
-        let (nr, fd, [_, buffer, len, offset, ..]) = (call.nr, call.fd(), call.args);
-        let offset = match nr {
-            abi::SYS_READ => 0,
-            abi::SYS_PREAD64 => offset,
-            _ => return None,
-        };
-        let read = Read {
-            nr,
-            fd,
-            buffer,
-            len,
-            offset,
-        };
-        (1..=MAX_BYTES / 2).contains(&len).then_some(read)
-    }
-
-    fn follows(&self, last: &Read) -> bool {
-        let offset = match last.nr {
-            abi::SYS_PREAD64 => last.offset.wrapping_add(last.len),
-            _ => 0,
-        };
-        (self.nr, self.fd, self.offset) == (last.nr, last.fd, offset)
-    }
-}
-
-/// Sequential reads with no other request between them.
-#[derive(Debug)]
-struct Run {
-    last: Read,
+/// Measures a *run*: sequential reads with no other request between them.
+#[derive(Default)]
+pub(super) struct Readahead {
     reads: u32,
-    version: Version,
-    /// When the last request was sent, and how many reads it has served.
-    since: Instant,
-    served: u32,
-}
-
-impl Run {
-    fn new(last: Read, version: Version) -> Run {
-        Run {
-            last,
-            reads: 0,
-            version,
-            since: Instant::now(),
-            served: 0,
-        }
-    }
-}
-
-#[derive(Debug)]
-struct Window {
-    read: Read,
-    data: Vec<u8>,
-    /// The unread part of `data`.
-    rest: Range<usize>,
-    initial_len: usize,
-    reaches_eof: bool,
-    stamp: Stamp,
-}
-
-#[derive(Debug)]
-pub struct Readahead {
-    run: Option<Run>,
-    window: Option<Window>,
-    threshold: u32,
-}
-
-impl Default for Readahead {
-    fn default() -> Readahead {
-        Readahead {
-            run: None,
-            window: None,
-            threshold: MIN_THRESHOLD,
-        }
-    }
+    /// The length that the current read wants, and the version after the last one.
+    wanted: u64,
+    version: Option<Version>,
+    /// When the last request was answered, and how many reads it has served.
+    answered: Option<(Instant, u32)>,
+    doublings: u32,
+    /// The file is unsuitable.
+    is_off: bool,
 }
 
 impl Readahead {
-    fn valid(&self, version: Version) -> Option<(&Run, &Window)> {
-        let (run, window) = (self.run.as_ref()?, self.window.as_ref()?);
-        window.stamp.is_valid(version).then_some((run, window))
+    pub fn end_run(&mut self) {
+        self.reads = 0;
     }
 
-    /// The part of the window that answers a sequential read.
-    fn next_range(&self, read: &Read, version: Version) -> Option<Range<usize>> {
-        let (run, window) = self.valid(version)?;
-        let rest = &window.rest;
-        let enough = rest.len() as u64 >= read.len || window.reaches_eof && !rest.is_empty();
-        let end = rest.end.min(rest.start + read.len as usize);
-        (enough && read.follows(&run.last)).then_some(rest.start..end)
-    }
-
-    fn served(&mut self, read: Read, bytes: usize) {
-        if let (Some(run), Some(window)) = (&mut self.run, &mut self.window) {
-            window.rest.start += bytes;
-            run.last = read;
-            run.reads += 1;
-            run.served += 1;
+    /// Returns the size of a new window, if one is worthwhile. It is no larger than the run so far.
+    pub fn begin_read(&mut self, version: Version, len: u64) -> Option<u64> {
+        if self.version != Some(version) {
+            self.end_run();
         }
-    }
-
-    /// The window is no larger than the run so far.
-    fn extra_bytes(&self, read: &Read) -> u64 {
-        let Some(run) = self.run.as_ref().filter(|run| run.reads >= self.threshold) else {
-            return 0;
-        };
-        let interval = run.since.elapsed() / run.served.max(1);
+        self.wanted = len;
+        let is_due = !self.is_off && self.reads >= MIN_READS << self.doublings;
+        let (since, served) = self.answered.filter(|_| is_due)?;
+        let interval = since.elapsed() / served.max(1);
         let expected = HORIZON.as_nanos() / interval.as_nanos().max(1);
-        let reads = u64::try_from(expected)
-            .unwrap_or(u64::MAX)
-            .min(run.reads.into());
-        read.len * reads.min(MAX_BYTES / read.len).saturating_sub(1)
+        let reads = (expected.min(self.reads.into()) as u64).min(MAX_BYTES / len);
+        (reads > 1).then_some(reads * len)
     }
 
-    fn copy_out(&mut self, current: &Current, read: Read) -> Option<usize> {
-        let range = self.next_range(&read, current.version())?;
-        let len = range.len();
-        current
-            .memory()
-            .write(read.buffer, self.window.as_ref()?.data.get(range)?)
-            .ok()?;
-        self.served(read, len);
-        Some(len)
-    }
-}
-
-impl FileCache {
-    pub(super) fn read_window(&mut self, current: &Current, call: &Syscall) -> Option<i64> {
-        let read = Read::of(call)
-            .filter(|_| current.is_single_threaded() && !current.thread().has_signals())?;
-        Some(self.readahead.copy_out(current, read)? as i64)
+    pub fn on_request(&mut self) {
+        self.answered = Some((Instant::now(), 0));
     }
 
-    pub fn readahead_for(&mut self, current: &mut Current, call: &Syscall) -> io::Result<u64> {
-        let Some(read) = Read::of(call) else {
-            return Ok(0);
+    /// A short read ends the run.
+    pub fn on_read(&mut self, version: Version, count: u64) {
+        self.reads = match count == self.wanted {
+            true => self.reads.saturating_add(1),
+            false => 0,
         };
-        let (state, version) = (&mut self.readahead, current.version());
-        let Some(run) = state
-            .run
-            .as_ref()
-            .filter(|run| run.version == version && read.follows(&run.last))
-        else {
-            state.run = Some(Run::new(read, version));
-            return Ok(0);
-        };
-        let extra = state.extra_bytes(&read);
-        let is_allowed = extra > 0
-            && Optimization::Readahead.is_enabled()
-            && current.is_single_threaded()
-            && can_read_ahead(self.files.get_or_add(current, read.fd), current, &read, run)?;
-        Ok(if is_allowed { extra } else { 0 })
-    }
-
-    /// Keeps the surplus of a read. `value` is home's result, and `result` that of unpacking it.
-    pub fn on_reply(
-        &mut self,
-        current: &mut Current,
-        sent: &Forwarded,
-        (value, result): (i64, i64),
-        data: Vec<u8>,
-    ) -> i64 {
-        if matches!(sent.call.nr, abi::SYS_READ | abi::SYS_PREAD64) && value > 0 {
-            self.files.get_or_add(current, sent.call.fd()).forwarded += data.len() as u64;
+        self.version = Some(version);
+        if let Some((_, served)) = &mut self.answered {
+            *served += 1;
         }
-        let Some(read) = Read::of(&sent.call) else {
-            current.deputy().reuse(data);
-            return result;
-        };
-        let (request, version) = (&sent.forward.request, current.version());
-        let count = (value.max(0) as u64).min(request.out_max);
-        if count > read.len {
-            let rest =
-                (request.out_fixed + read.len) as usize..(request.out_fixed + count) as usize;
-            self.readahead.window = Some(Window {
-                read,
-                data,
-                initial_len: rest.len(),
-                rest,
-                reaches_eof: count < request.out_max,
-                stamp: Stamp::new(version),
-            });
-        } else {
-            current.deputy().reuse(data);
-        }
-        let continues =
-            |run: &Run| count >= read.len && result >= 0 && run.version.has_same_epoch(version);
-        self.readahead.run = self.readahead.run.take().filter(continues).map(|run| Run {
-            last: read,
-            reads: run.reads + 1,
-            version,
-            since: sent.sent_at,
-            served: 1,
-        });
-        result.min(read.len as i64)
     }
 
-    /// Drops the window, and moves the file offset at home back to the program's.
-    pub fn drop_readahead(&mut self, current: &mut Current) -> io::Result<()> {
-        let state = &mut self.readahead;
-        let Some(window) = state.window.take() else {
-            return Ok(());
-        };
-        let unread = window.rest.len();
-        current.deputy().reuse(window.data);
+    /// Call with the size of a window that is replaced, and the part of it that was not read.
+    fn on_replaced(&mut self, len: u64, unread: u64) {
         match unread {
-            0 => state.threshold = MIN_THRESHOLD,
-            _ if unread > window.initial_len / 2 => {
-                state.threshold = (state.threshold * 2).min(MAX_THRESHOLD)
-            }
+            _ if unread < self.wanted => self.doublings = 0,
+            _ if unread > len / 2 => self.doublings = MAX_DOUBLINGS.min(self.doublings + 1),
             _ => {}
         }
-        if unread > 0 {
-            state.run = None;
-            if window.read.nr == abi::SYS_READ {
-                let args = [
-                    window.read.fd.arg(),
-                    (unread as u64).wrapping_neg(),
-                    abi::SEEK_CUR,
-                ];
-                current.deputy().call_later(abi::SYS_LSEEK, padded(args))?;
-            }
-        }
-        Ok(())
     }
 }
 
-/// Requires a regular file with blocks, which excludes generated files such as those in procfs.
-fn can_read_ahead(
-    file: &mut OpenFile,
-    current: &mut Current,
-    read: &Read,
-    run: &Run,
-) -> io::Result<bool> {
-    /// Only a run this long justifies the warden's scan for other users of the file offset.
-    const LONG_RUN: u32 = 32;
-    let info = current.fds().get(read.fd);
-    let is_exclusive = read.nr == abi::SYS_PREAD64 || info.is_exclusive;
-    if file.can_read_ahead == Some(false)
-        || !is_exclusive && (current.fds().has_sent() || run.reads < LONG_RUN)
-    {
-        return Ok(false);
+impl Contents {
+    /// Has home send `len` bytes from the start of a read on. Returns false if it has not.
+    pub(super) fn read_ahead(
+        &mut self,
+        state: &mut State,
+        cx: &mut Context,
+        read: &Read,
+        len: u64,
+    ) -> io::Result<bool> {
+        if !Optimization::Readahead.is_enabled() || !self.may_read_ahead(cx, read)? {
+            return Ok(false);
+        }
+        let area = match len > MAX_INLINE {
+            true => forward::staging_area(cx.current, blocks::AREA)?,
+            false => None,
+        };
+        let len = area.map_or(len.min(MAX_INLINE), |_| len);
+        let mut fetch = cx.cache.begin(cx.current);
+        let (script, fd) = (&mut fetch.script, Arg::Word(cx.fd.arg()));
+        if cx.current.program_flag() != 0 {
+            script.commit();
+        }
+        let stat = Asked::fstat(script, fd).step;
+        script.require(HAS_BLOCKS);
+        let seek = script.call(
+            abi::SYS_LSEEK,
+            &[fd, Arg::Word(0), Arg::Word(abi::SEEK_CUR)],
+        );
+        script.require(Test::SUCCEEDED);
+        let nr = read.offset.map_or(abi::SYS_READ, |_| abi::SYS_PREAD64);
+        let [size, at] = [len, read.offset.unwrap_or(0)].map(Arg::Word);
+        let step = script.call(nr, &[fd, Arg::Counted(len as usize), size, at]);
+        let area = area.map(|it| it..it + blocks::AREA);
+        let fetched = cx.cache.request(cx.current, fetch, area)?;
+        let (Some(stat), Some(offset), Some(data)) = (
+            fetched.output(stat).map(FileStat::parse),
+            fetched.value(seek).map(|it| it as u64),
+            fetched.output(step),
+        ) else {
+            self.readahead.is_off = true;
+            return Ok(false);
+        };
+        let (start, count) = (read.offset.unwrap_or(offset), data.len() as u64);
+        let window = &mut self.window;
+        if window.origin == Origin::Readahead && !window.data.is_empty() {
+            let unread = window.rest(window.used.end).map_or(0, <[u8]>::len);
+            (self.readahead).on_replaced(window.data.len() as u64, unread as u64);
+        }
+        window.restart(Origin::Readahead, start);
+        data.clone_into(&mut window.data);
+        window.reaches_end = count < len && start + count == stat.size;
+        cx.current.deputy().reuse(fetched.results.into_buffer());
+        self.sent += count;
+        self.readahead.on_request();
+        // The status is older than the data, so the program does not get it.
+        let is_exclusive = cx.current.fds().get(cx.fd).is_exclusive;
+        let validity = Validity::Batch(cx.cache.batch.push_position());
+        state.renew(validity, is_exclusive.then_some(offset), None);
+        state.size = stat.size;
+        if read.offset.is_none() {
+            state.offset = Some(offset + count);
+            state.set_offset(cx, offset)?;
+        }
+        Ok(true)
     }
-    if is_exclusive && file.can_read_ahead == Some(true) {
-        return Ok(true);
+
+    fn may_read_ahead(&mut self, cx: &mut Context, read: &Read) -> io::Result<bool> {
+        let (current, fd) = (&mut *cx.current, cx.fd);
+        let may_be_shared = read.offset.is_none() && !current.fds().get(fd).is_exclusive;
+        if may_be_shared && (current.fds().has_sent() || self.readahead.reads < LONG_RUN) {
+            return Ok(false);
+        }
+        let may = current.is_regular_file(fd)? && (!may_be_shared || current.owns_offset(fd)?);
+        self.readahead.is_off = !may;
+        Ok(may)
     }
-    let can = current
-        .fstat(read.fd)?
-        .is_ok_and(|stat| stat.is_regular() && stat.blocks > 0)
-        && (is_exclusive || current.deputy().has_alone(read.fd.0)?);
-    let info = current.fds_mut().get_mut(read.fd);
-    file.can_read_ahead = Some(can);
-    info.is_exclusive |= can && !is_exclusive;
-    current.collect_signals().map(|()| can)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn pread(offset: u64, len: u64) -> Read {
-        Read {
-            nr: abi::SYS_PREAD64,
-            fd: Fd(3),
-            buffer: 0x1000,
-            len,
-            offset,
-        }
-    }
-
-    /// The state after `reads` reads of 100 bytes.
-    fn readahead(reads: u32, interval: Duration, window: usize, reaches_eof: bool) -> Readahead {
-        let run = Run {
+    /// The size of the window after `reads` reads of 100 bytes, the last of them `interval` ago.
+    fn window(reads: u32, interval: Duration, version: Version) -> Option<u64> {
+        let mut readahead = Readahead {
             reads,
-            since: Instant::now() - interval,
-            served: 1,
-            ..Run::new(pread(900, 100), Version::after(7))
-        };
-        let window = Window {
-            read: run.last,
-            data: vec![0; 64 + window],
-            initial_len: window,
-            rest: 64..64 + window,
-            reaches_eof,
-            stamp: Stamp::new(Version::after(7)),
-        };
-        Readahead {
-            run: Some(run),
-            window: Some(window),
+            version: Some(Version::after(7)),
+            answered: Some((Instant::now() - interval, 1)),
             ..Readahead::default()
+        };
+        if interval.is_zero() {
+            readahead.answered = Some((Instant::now(), u32::MAX));
         }
+        readahead.begin_read(version, 100)
     }
 
     #[test]
     fn the_window_matches_the_read_rate() {
-        let extra_bytes =
-            |reads, interval| readahead(reads, interval, 0, false).extra_bytes(&pread(1000, 100));
-        assert_eq!(extra_bytes(MIN_THRESHOLD - 1, Duration::ZERO), 0);
-        assert_eq!(extra_bytes(MIN_THRESHOLD, Duration::ZERO), 300);
-        let most = extra_bytes(u32::MAX, Duration::from_nanos(1));
-        assert!(most < MAX_BYTES && most.is_multiple_of(100), "{most}");
-        assert!(extra_bytes(1000, HORIZON / 5) <= 400);
-        assert_eq!(extra_bytes(1000, HORIZON), 0);
+        let window = |reads, interval| window(reads, interval, Version::after(7));
+        assert_eq!(window(MIN_READS - 1, Duration::ZERO), None);
+        assert_eq!(window(MIN_READS, Duration::ZERO), Some(400));
+        let most = window(u32::MAX, Duration::ZERO).unwrap();
+        assert!(most <= MAX_BYTES && most.is_multiple_of(100), "{most}");
+        assert!(window(1000, HORIZON / 5) <= Some(500));
+        assert_eq!(window(1000, HORIZON), None);
     }
 
     #[test]
-    fn only_sequential_reads_hit() {
-        let mut known = readahead(9, Duration::ZERO, 250, false);
-        let next = pread(1000, 100);
-        assert_eq!(known.next_range(&next, Version::after(7)), Some(64..164));
-        assert_eq!(known.next_range(&next, Version::after(8)), None);
-        assert_eq!(known.next_range(&pread(1100, 100), Version::after(7)), None);
-        assert_eq!(
-            known.next_range(&Read { fd: Fd(4), ..next }, Version::after(7)),
-            None
-        );
-        let read = Read {
-            nr: abi::SYS_READ,
-            ..next
-        };
-        assert_eq!(known.next_range(&read, Version::after(7)), None);
-        known.served(next, 100);
-        assert_eq!(
-            known.next_range(&pread(1100, 100), Version::after(7)),
-            Some(164..264)
-        );
-        known.served(pread(1100, 100), 100);
-        // A read is short only at the end of the file.
-        assert_eq!(known.next_range(&pread(1200, 100), Version::after(7)), None);
-        known.window.as_mut().unwrap().reaches_eof = true;
-        assert_eq!(
-            known.next_range(&pread(1200, 100), Version::after(7)),
-            Some(264..314)
-        );
-        assert_eq!(
-            known.next_range(&pread(1200, 100), Version::after(7).observed()),
-            None
-        );
+    fn requests_and_observations_end_a_run() {
+        for version in [Version::after(8), Version::after(7).observed()] {
+            assert_eq!(window(99, Duration::ZERO, version), None);
+        }
     }
 }

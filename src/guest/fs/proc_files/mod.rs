@@ -5,35 +5,33 @@
 
 mod text;
 
-use std::collections::BTreeMap;
 use std::io;
 
+use super::file::{Backing, Context, FileOp, FileType, OpenFile, OpenFiles};
+use super::file::{Read, Source, State, Validity};
 use super::open_args;
-use crate::guest::cputime::CpuAccount;
 use crate::guest::host::Syscall;
-use crate::guest::mm::FileMaps;
 use crate::guest::task::{Action, Current, FdKind, Task};
 use crate::image::OwnFile;
 use crate::sys::abi::{self, EFAULT};
 use crate::sys::ids::Fd;
 use crate::sys::own_files::{self, File};
 use crate::sys::own_text;
-use crate::syscall::{self, GuestMemory};
+use crate::syscall::GuestMemory;
 
 const O_PATH: u64 = 0o1000_0000;
 const PATH_MAX: usize = 4096;
-const NEEDS_HOME: &str = "inspects its own memory through /proc";
+pub(super) const NEEDS_HOME: &str = "inspects its own memory through /proc";
 
-/// An open file description.
-struct ProcFile {
+pub(crate) struct ProcFile {
     file: File,
     /// The path at home.
     path: String,
-    /// Meaningful only while one fd has the file exclusively.
-    offset: Option<u64>,
     snapshot: Vec<u8>,
     /// Where the last read ended.
     end: u64,
+    /// Nothing but the host can have moved the offset since it was last known.
+    is_tracked: bool,
     /// The offset at home refers to the real file rather than the snapshot.
     is_translated: bool,
 }
@@ -43,9 +41,9 @@ impl ProcFile {
         ProcFile {
             file,
             path,
-            offset: Some(0),
             snapshot: Vec::new(),
             end: 0,
+            is_tracked: true,
             is_translated: false,
         }
     }
@@ -53,73 +51,114 @@ impl ProcFile {
     fn is_partly_read(&self) -> bool {
         (1..self.snapshot.len() as u64).contains(&self.end)
     }
-}
 
-struct Read {
-    buffers: Vec<(u64, u64)>,
-    offset: Option<u64>,
-}
-
-impl Read {
-    /// Empty and invalid reads are left to the home kernel.
-    fn parse(call: &Syscall, memory: &dyn GuestMemory) -> Option<Read> {
-        let [_, address, len, offset, _, flags] = call.args;
-        let buffers = match call.nr {
-            abi::SYS_READ | abi::SYS_PREAD64 => vec![(address, len)],
-            abi::SYS_READV | abi::SYS_PREADV | abi::SYS_PREADV2 => {
-                syscall::segments(memory, address, len)?
-            }
-            _ => return None,
-        };
-        let offset = match call.nr {
-            abi::SYS_READ | abi::SYS_READV => None,
-            abi::SYS_PREADV2 if flags != 0 => return None,
-            abi::SYS_PREADV2 if offset as i64 == -1 => None,
-            _ if (offset as i64) < 0 => return None,
-            _ => Some(offset),
-        };
-        let longest = buffers.iter().map(|(_, len)| *len).max()?;
-        (longest as i64 > 0).then_some(Read { buffers, offset })
+    /// Whether the file at home has other contents.
+    fn differs_at_home(&self) -> bool {
+        !matches!(self.file, File::Cmdline | File::Environ)
     }
 
-    /// Returns the byte count, or `None` if the first buffer is bad.
-    fn store(&self, mut data: &[u8], memory: &dyn GuestMemory) -> Option<u64> {
-        let mut count = 0;
-        for &(address, len) in &self.buffers {
-            let (part, rest) = data.split_at(data.len().min(len as usize));
-            if memory.write(address, part).is_err() {
-                return (count > 0).then_some(count);
-            }
-            count += part.len() as u64;
-            data = rest;
+    /// The offset at home after the last read. Another reader may get a longer text, and must still see
+    /// the end of the file.
+    fn end_at_home(&self) -> u64 {
+        match self.end > 0 && self.end == self.snapshot.len() as u64 && self.differs_at_home() {
+            true => own_text::behind(self.end),
+            false => self.end,
         }
-        Some(count)
+    }
+
+    /// Sets the offset at home, at once if others may use it.
+    fn move_to(&self, state: &mut State, cx: &mut Context, offset: u64) -> io::Result<()> {
+        state.offset = None;
+        state.set_offset(cx, offset)?;
+        state.offset = Some(self.end);
+        match self.is_tracked {
+            true => Ok(()),
+            false => cx.current.deputy().make_later(),
+        }
     }
 }
 
-#[derive(Default)]
-pub struct ProcFiles {
-    /// By the ID in [`FdKind::Procfs`].
-    files: BTreeMap<u64, ProcFile>,
-    /// A file offset that has not been set at home yet.
-    dirty_offset: Option<(Fd, u64)>,
+impl Source for ProcFile {
+    fn prepare(&mut self, state: &mut State, cx: &mut Context, op: &FileOp) -> io::Result<()> {
+        if matches!(op, FileOp::Read(read) if read.offset.is_some()) {
+            return Ok(());
+        }
+        let is_alone = cx.current.fds().get(cx.fd).is_exclusive && cx.current.is_single_threaded();
+        let was_tracked = std::mem::replace(&mut self.is_tracked, is_alone);
+        if !was_tracked || !is_alone || state.offset.is_none() {
+            let args = [cx.fd.arg(), 0, abi::SEEK_CUR];
+            state.offset = match cx.current.try_home(abi::SYS_LSEEK, args)?.try_into().ok() {
+                Some(offset) if offset == self.end_at_home() => Some(self.end),
+                offset => offset,
+            };
+        }
+        if op.is_jump() && state.offset == Some(self.end) && self.end != self.end_at_home() {
+            self.move_to(state, cx, self.end)?;
+            self.end = 0;
+        }
+        Ok(())
+    }
+
+    fn read(
+        &mut self,
+        state: &mut State,
+        cx: &mut Context,
+        read: &Read,
+    ) -> io::Result<Option<i64>> {
+        let Some(start) = read.offset.or(state.offset) else {
+            return Ok(None);
+        };
+        if read.offset.is_some() && self.end != self.end_at_home() {
+            // The next snapshot has another end.
+            self.prepare(
+                state,
+                cx,
+                &FileOp::Seek {
+                    offset: 0,
+                    whence: abi::SEEK_SET,
+                },
+            )?;
+        }
+        let snapshot = match start > 0 && start == self.end {
+            true => self.snapshot.clone(),
+            false => match text::generate(cx.current, cx.fd, self, cx.maps, cx.cpu)? {
+                Ok(snapshot) => snapshot,
+                Err(errno) => return Ok(Some(errno)),
+            },
+        };
+        let rest = snapshot.get(start as usize..).unwrap_or_default();
+        let data = &rest[..rest.len().min(read.len as usize)];
+        let count = read.store(&cx.current.memory(), 0, data) as u64;
+        if count == 0 && !data.is_empty() {
+            return Ok(Some(-i64::from(EFAULT)));
+        }
+        (self.snapshot, self.end) = (snapshot, start + count);
+        if read.offset.is_none() {
+            self.move_to(state, cx, self.end_at_home())?;
+        }
+        if self.is_partly_read() {
+            cx.current.thread_mut().begin_grace_period();
+        }
+        Ok(Some(count as i64))
+    }
 }
 
-impl ProcFiles {
-    pub(super) fn restore(task: &mut Task) -> ProcFiles {
-        let mut files = ProcFiles::default();
+/// The open files, as far as they are emulated.
+pub struct ProcFiles<'a>(pub(super) &'a mut OpenFiles);
+
+impl ProcFiles<'_> {
+    pub(super) fn restore(&mut self, task: &mut Task) {
         for saved in std::mem::take(&mut task.image_mut().seat.looks) {
             if let Some(file) = File::of(&saved.path, task.home().pid) {
                 let file = ProcFile {
                     snapshot: saved.text,
                     end: saved.read,
-                    offset: None,
+                    is_tracked: false,
                     ..ProcFile::new(saved.path, file)
                 };
-                files.add(task, Fd(saved.fd), file);
+                self.add(task, Fd(saved.fd), file);
             }
         }
-        files
     }
 
     pub fn capture(&mut self, task: &Task) -> Vec<OwnFile> {
@@ -134,16 +173,19 @@ impl ProcFiles {
         task.fds().local().filter_map(capture).collect()
     }
 
-    fn add(&mut self, task: &mut Task, fd: Fd, file: ProcFile) {
-        self.files
-            .retain(|id, _| task.fds().local().any(|(_, it)| it.procfs() == Some(*id)));
-        let id = self.files.last_key_value().map_or(0, |(id, _)| id + 1);
-        self.files.insert(id, file);
+    fn add(&mut self, task: &mut Task, fd: Fd, source: ProcFile) {
+        task.fds_mut().get_mut(fd).is_exclusive = source.is_tracked;
+        let mut file = OpenFile::new(FileType::Generated, source);
+        file.state.renew(Validity::Always, Some(0), None);
+        let id = self.0.insert(task, fd, file);
         task.fds_mut().set_kind(fd, FdKind::Procfs(id));
     }
 
     fn get(&mut self, task: &Task, fd: Fd) -> Option<&mut ProcFile> {
-        self.files.get_mut(&task.fds().get(fd).procfs()?)
+        match &mut self.0.get(task, fd)?.backing {
+            Backing::Procfs(file) => Some(file),
+            _ => None,
+        }
     }
 
     /// Whether a syscall reads more of a snapshot. It is served even if the guest is about to
@@ -156,64 +198,10 @@ impl ProcFiles {
     }
 
     pub fn takes_snapshot(&mut self, current: &Current, call: &Syscall) -> bool {
+        let op = || FileOp::decode(call, &current.memory());
         self.get(current, call.fd()).is_some()
             && !self.continues_read(current, call)
-            && Read::parse(call, &current.memory()).is_some()
-    }
-
-    pub(super) fn on_syscall(
-        &mut self,
-        current: &mut Current,
-        call: &Syscall,
-        id: u64,
-        maps: &FileMaps,
-        cpu: &mut CpuAccount,
-    ) -> io::Result<Option<Action>> {
-        if matches!(call.nr, abi::SYS_SENDFILE | abi::SYS_SPLICE) {
-            return Ok(Some(Action::GoHome(NEEDS_HOME)));
-        }
-        let (fd, memory) = (call.fd(), current.memory());
-        let (Some(read), Some(file)) = (Read::parse(call, &memory), self.files.get_mut(&id)) else {
-            return Ok(None);
-        };
-        let is_exclusive = current.fds().get(fd).is_exclusive;
-        let start = match read.offset.or(file.offset.filter(|_| is_exclusive)) {
-            Some(offset) => offset,
-            None => match current.try_home(abi::SYS_LSEEK, [fd.arg(), 0, abi::SEEK_CUR])? {
-                errno @ ..0 => return Ok(Some(Action::Reply(errno))),
-                offset => offset as u64,
-            },
-        };
-        let snapshot = match start > 0 && start == file.end {
-            true => file.snapshot.clone(),
-            false => match text::generate(current, fd, file, maps, cpu)? {
-                Ok(snapshot) => snapshot,
-                Err(errno) => return Ok(Some(Action::Reply(errno))),
-            },
-        };
-        let Some(count) = read.store(snapshot.get(start as usize..).unwrap_or_default(), &memory)
-        else {
-            return Ok(Some(Action::error(EFAULT)));
-        };
-        (file.snapshot, file.end) = (snapshot, start + count);
-        let has_more = file.is_partly_read();
-        if read.offset.is_none() && is_exclusive {
-            (file.offset, self.dirty_offset) = (Some(file.end), Some((fd, file.end)));
-        } else if read.offset.is_none() {
-            // Another reader may get a longer text, and must still see the end of the file.
-            let base = if count > 0 && !has_more {
-                own_text::behind(start)
-            } else {
-                start
-            };
-            self.dirty_offset = Some((fd, base + count));
-            self.flush_offset(current)?;
-        }
-        current.collect_signals()?;
-        if has_more {
-            current.thread_mut().begin_grace_period();
-        }
-        Ok(Some(Action::Reply(count as i64)))
+            && matches!(op(), Some((_, FileOp::Read(_))))
     }
 
     /// Sets the offsets at home to the matching lines of the real files, or back after a failed
@@ -221,7 +209,8 @@ impl ProcFiles {
     pub fn translate_offsets(&mut self, current: &mut Current, to_home: bool) -> io::Result<()> {
         for (fd, _) in Vec::from_iter(current.fds().local()) {
             let is_due = |file: &&mut ProcFile| {
-                file.end > 0 && !file.snapshot.is_empty() && file.is_translated != to_home
+                let has_offset = file.end > 0 && !file.snapshot.is_empty();
+                has_offset && file.differs_at_home() && file.is_translated != to_home
             };
             let Some(file) = self.get(current, fd).filter(is_due) else {
                 continue;
@@ -239,36 +228,6 @@ impl ProcFiles {
             file.is_translated = to_home;
         }
         current.collect_signals()
-    }
-
-    pub(super) fn flush_offset(&mut self, current: &mut Current) -> io::Result<()> {
-        let Some((fd, offset)) = self.dirty_offset.take() else {
-            return Ok(());
-        };
-        current.try_home(abi::SYS_LSEEK, [fd.arg(), offset, abi::SEEK_SET])?;
-        current.collect_signals()
-    }
-
-    pub(super) fn before_syscall(
-        &mut self,
-        current: &mut Current,
-        call: &Syscall,
-    ) -> io::Result<()> {
-        let Some((fd, _)) = self.dirty_offset else {
-            return Ok(());
-        };
-        match call.nr {
-            abi::SYS_READ if call.fd() == fd => {}
-            abi::SYS_CLOSE if call.fd() == fd => self.dirty_offset = None,
-            _ => {
-                if let Some(file) = self.get(current, fd) {
-                    // The syscall may move it.
-                    file.offset = None;
-                }
-                self.flush_offset(current)?;
-            }
-        }
-        Ok(())
     }
 
     /// Starts to emulate a newly opened file, or sends the guest home for one that cannot be

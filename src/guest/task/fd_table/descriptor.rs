@@ -40,7 +40,7 @@ pub struct Descriptor {
     pub medium: Option<Medium>,
     /// See [`FileStat::short_inode`].
     pub(crate) inode: Option<u32>,
-    /// The ID of its open file description in the file cache.
+    /// See [`Descriptor::open_file`].
     pub file: Option<u64>,
     /// No other fd in any process shares its file offset.
     pub is_exclusive: bool,
@@ -67,6 +67,11 @@ impl Descriptor {
                 (_, true) => Medium::Stream,
                 _ => Medium::Other,
             });
+    }
+
+    /// The ID of its open file description in `guest::fs`.
+    pub fn open_file(&self) -> Option<u64> {
+        self.procfs().or(self.file)
     }
 
     pub fn is_at_home(&self) -> bool {
@@ -112,7 +117,7 @@ pub enum Server {
     Mailbox(u64),
     /// Serves transfers. Other syscalls may end the stream, and then have another server.
     Stream(Key),
-    Procfs(u64),
+    Procfs,
     Private,
     /// The file cache and deferred syscalls. The first argument may also be a path or `AT_FDCWD`.
     Cache,
@@ -122,6 +127,10 @@ pub enum Server {
 const READS: [u64; 5] = [SYS_READ, SYS_READV, SYS_PREAD64, SYS_PREADV, SYS_PREADV2];
 #[rustfmt::skip]
 const WRITES: [u64; 5] = [SYS_WRITE, SYS_WRITEV, SYS_PWRITE64, SYS_PWRITEV, SYS_PWRITEV2];
+
+pub fn is_read(nr: u64) -> bool {
+    READS.contains(&nr)
+}
 
 pub fn is_read_or_write(nr: u64) -> bool {
     READS.contains(&nr) || WRITES.contains(&nr)
@@ -146,10 +155,10 @@ impl FdTable {
             ) => Server::Mailbox(inode),
             (_, SYS_SENDFILE) => {
                 let input = self.get(Fd::from_arg(args[1]));
-                input.procfs().map_or(Server::Home, Server::Procfs)
+                input.procfs().map_or(Server::Home, |_| Server::Procfs)
             }
             (Stream(key), _) => Server::Stream(key),
-            (Procfs(id), _) if READS.contains(&nr) || nr == SYS_SPLICE => Server::Procfs(id),
+            (Procfs(_), _) if is_read(nr) || matches!(nr, SYS_LSEEK | SYS_SPLICE) => Server::Procfs,
             (Private(_), _) if is_read_or_write(nr) => Server::Private,
             (Private(_), SYS_LSEEK | SYS_FTRUNCATE | SYS_FSYNC | SYS_FDATASYNC | SYS_FADVISE64) => {
                 Server::Private
@@ -184,12 +193,12 @@ mod tests {
     #[test]
     fn the_kind_and_the_syscall_choose_the_server() {
         for (nr, second, [mail, procfs, private]) in [
-            (SYS_READ, 0, [Mailbox(10), Procfs(30), Private]),
-            (SYS_PREADV2, 0, [Mailbox(10), Procfs(30), Private]),
-            (SYS_PREAD64, 0, [Home, Procfs(30), Private]),
+            (SYS_READ, 0, [Mailbox(10), Procfs, Private]),
+            (SYS_PREADV2, 0, [Mailbox(10), Procfs, Private]),
+            (SYS_PREAD64, 0, [Home, Procfs, Private]),
             (SYS_WRITEV, 0, [Mailbox(10), Home, Private]),
-            (SYS_SPLICE, 0, [Mailbox(10), Procfs(30), Home]),
-            (SYS_LSEEK, 0, [Home, Home, Private]),
+            (SYS_SPLICE, 0, [Mailbox(10), Procfs, Home]),
+            (SYS_LSEEK, 0, [Home, Procfs, Private]),
             (SYS_IOCTL, 0, [Mailbox(10), Home, Home]),
             (SYS_FCNTL, F_SETFL, [Mailbox(10), Home, Home]),
             (SYS_FCNTL, F_SETFD, [Home; 3]),
@@ -202,7 +211,7 @@ mod tests {
 
     #[test]
     fn sendfile_depends_on_both_fds() {
-        for (input, it) in [(0, Home), (1, Home), (3, Procfs(30))] {
+        for (input, it) in [(0, Home), (1, Home), (3, Procfs)] {
             assert_eq!(servers(SYS_SENDFILE, input), [it, Mailbox(10), it, it, it]);
         }
     }

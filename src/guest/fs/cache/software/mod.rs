@@ -10,15 +10,15 @@ mod validity;
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use self::files::LocalFile;
+pub(crate) use self::files::ManifestFile;
 use self::manifest::{Gap, Manifest, Node, Resolved, parent};
 use self::session::Session;
 use self::validity::{HOLD, Validity};
-use super::open_file::{FileOp, FileType};
 use super::query::{Answer, CWD, Kind, Query};
 use crate::cache::software::{EntryKind, OpenedFile, ServiceFd, is_software};
 use crate::config::{Feature, Optimization};
 use crate::guest::fs::deferred::record_success;
+use crate::guest::fs::file::{self, FileType, OpenFile};
 use crate::guest::host::Syscall;
 use crate::guest::task::{Current, FileStat, Medium, Version};
 use crate::sys::abi::{self, AT_SYMLINK_NOFOLLOW, EINVAL, ENOENT};
@@ -41,15 +41,15 @@ pub struct Software {
     shared: Arc<Mutex<Shared>>,
     /// The last one obtained. It is kept after it has ended, to predict the next.
     validity: Option<Validity>,
-    /// Those opened under `validity`, or under an earlier one that has only expired.
-    files: Vec<LocalFile>,
+    /// Changes when `validity` has ended other than by expiring.
+    generation: u64,
     /// The version at the last lookup of software.
     last_lookup: Option<Version>,
 }
 
 pub enum Served {
     Answer(Answer),
-    Opened(Fd, FileType),
+    Opened(Fd, Box<OpenFile>),
 }
 
 /// What the manifest says about a query.
@@ -189,18 +189,13 @@ impl Software {
         wanted: &[u8],
     ) -> io::Result<()> {
         let before = self.validity.take().map(|it| it.version);
-        let mut files = std::mem::take(&mut self.files);
-        files.retain(|_| before == Some(current.version()));
+        self.generation += u64::from(before != Some(current.version()));
         // If the deputy fails, the session's reply stays unread.
         let Some(mut session) = shared.session.take() else {
             return Ok(());
         };
         match Validity::obtain(current, &mut session, wanted)? {
-            Ok(validity) => {
-                files.retain(|it| session.manifest.holds(&it.node));
-                (self.validity, self.files) = (Some(validity), files);
-                shared.session = Some(session);
-            }
+            Ok(validity) => (self.validity, shared.session) = (Some(validity), Some(session)),
             Err(error) => shared.on_failure(&error),
         }
         Ok(())
@@ -240,12 +235,13 @@ impl Software {
         let Some(validity) = self.validity.as_mut().filter(|_| current.may_batch_opens()) else {
             return Ok(None);
         };
-        let Some((fd, spare)) = validity.free_fds.take_with_next() else {
+        let Some([fd, spare]) = validity.free_fds.lowest_two() else {
             return Ok(None);
         };
+        validity.free_fds.take(fd);
         log::trace!("fd {fd} is opened from the manifest");
         let (flags, paths) = (
-            query.flags.into(),
+            u64::from(query.flags),
             [session.path_of(source), node.entry.path.clone()],
         );
         current.deputy().hold_deferred(validity.expires + HOLD);
@@ -257,44 +253,28 @@ impl Software {
             let info = current.fds_mut().get_mut(fd);
             (info.medium, info.is_mappable) = (Some(Medium::File), is_mappable);
         }
-        self.files.push(LocalFile {
-            fd,
-            node,
-            flags,
-            position: 0,
-        });
-        Ok(Some(Served::Opened(fd, file_type)))
+        let (validity, status) = (file::Validity::Manifest(self.generation), &node.entry.stat);
+        let mut file = OpenFile::new(file_type, ManifestFile::new(Arc::clone(&node)));
+        file.state.renew(validity, Some(0), Some(status.clone()));
+        file.state.flags = Some(query.status_flags());
+        Ok(Some(Served::Opened(fd, Box::new(file))))
     }
 
-    /// The file behind `fd`, if the manifest is valid for it. Renews one that has only expired.
-    fn file(&mut self, current: &mut Current, fd: Fd) -> io::Result<Option<&mut LocalFile>> {
-        if !self.has(current, fd) {
-            return Ok(None);
-        }
+    /// Whether nothing but the passage of time has invalidated the manifest in this generation.
+    pub fn is_continuous(&self, current: &Current, generation: u64) -> bool {
+        self.generation == generation && self.version() == Some(current.version())
+    }
+
+    /// Whether an entry is still true. Renews a manifest that has expired.
+    fn confirm(&mut self, current: &mut Current, node: &Node) -> io::Result<bool> {
+        let shared = Arc::clone(&self.shared);
+        let Ok(mut shared) = shared.try_lock() else {
+            return Ok(false);
+        };
         if !self.is_valid(current) {
-            let shared = Arc::clone(&self.shared);
-            match shared.try_lock() {
-                Ok(mut shared) => self.renew(current, &mut shared, &[])?,
-                Err(_) => self.files.clear(),
-            }
+            self.renew(current, &mut shared, &[])?;
         }
-        Ok(self.files.iter_mut().find(|it| it.fd == fd))
-    }
-
-    /// Whether `fd` was opened from the manifest, and nothing else has used it.
-    fn has(&self, current: &Current, fd: Fd) -> bool {
-        self.files.iter().any(|it| it.fd == fd) && self.version() == Some(current.version())
-    }
-
-    pub fn on_fd(&mut self, current: &mut Current, fd: Fd, op: FileOp) -> io::Result<Option<i64>> {
-        match self.file(current, fd)? {
-            Some(file) => file.serve(current, op),
-            None => Ok(None),
-        }
-    }
-
-    pub fn status(&mut self, current: &mut Current, fd: Fd) -> io::Result<Option<FileStat>> {
-        Ok(self.file(current, fd)?.map(|it| it.status()))
+        Ok((shared.session.as_ref()).is_some_and(|it| it.manifest.holds(node)))
     }
 
     /// Keeps the manifest valid through requests that have told the program nothing.
@@ -310,7 +290,6 @@ impl Software {
 
     /// Call for each close that makes no request.
     pub fn on_close(&mut self, fd: Fd) {
-        self.files.retain(|it| it.fd != fd);
         if let Some(validity) = &mut self.validity {
             validity.free_fds.on_close(fd);
         }
