@@ -30,6 +30,8 @@ const MIN_BATCH: usize = 320 << 10;
 const MAX_ENTRIES: usize = 384;
 const MAX_ATTACHED: usize = 32 << 10;
 const MAX_INPUT: usize = 256 << 10;
+/// The reply to `Operation::FileStates`. A stub that does not know it returns 0.
+const SERVED: i64 = 1;
 /// The flags that can be combined with [`channel::LIST`].
 const PLAIN: u64 = channel::PROGRAM
     | channel::ABORTABLE
@@ -287,7 +289,7 @@ impl Deputy {
     pub(crate) fn supports_writes(&mut self) -> io::Result<bool> {
         if self.writes.is_supported.is_none() {
             let request = Request::of(Operation::FileStates { fds: 0, count: 0 });
-            self.writes.is_supported = Some(self.rpc(&request, &[])?.0 != 0);
+            self.writes.is_supported = Some(self.rpc(&request, &[])?.0 == SERVED);
         }
         Ok(self.writes.is_supported == Some(true))
     }
@@ -335,9 +337,10 @@ impl Deputy {
 
     /// Call with the value of each reply. Fails if a write has kept the deputy from serving the request.
     pub(super) fn confirm_writes(&mut self, value: i64) -> io::Result<()> {
-        if std::mem::take(&mut self.writes.is_unconfirmed)
-            && let Some(Failure { fd, errno }) = Failure::decode(value)
-        {
+        if !std::mem::take(&mut self.writes.is_unconfirmed) {
+            return self.check_writes();
+        }
+        if let Some(Failure { fd, errno }) = Failure::decode(value) {
             (self.queue, self.writes) = Default::default();
             let error = io::Error::from_raw_os_error(errno.into());
             let path = self.file_behind(fd).unwrap_or_default();
@@ -345,6 +348,8 @@ impl Deputy {
             let failure = format!("{WRITE_FAILED}: {error}: {path}");
             log::warn!("{failure}");
             self.writes.failure = Some(failure);
+        } else if self.awaits_writes() && value != SERVED {
+            self.writes.failure = Some(format!("{WRITE_FAILED}: the stub has ignored it"));
         }
         self.check_writes()
     }

@@ -253,11 +253,10 @@ impl Queue {
     }
 
     pub fn close_spares(&mut self) {
-        self.entries.extend(self.spares.drain(..).map(|fd| Entry {
-            nr: abi::SYS_CLOSE,
-            args: [fd as u64, 0, 0, 0, 0, 0],
-            input: None,
-        }));
+        for fd in self.spares.clone() {
+            self.push_close(fd as u64);
+        }
+        self.spares.clear();
     }
 
     fn start_delay(&mut self) {

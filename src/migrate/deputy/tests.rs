@@ -27,3 +27,17 @@ fn a_slow_reply_needs_no_read_timeout() {
     let frame = deputy.read_frame().unwrap();
     assert!(matches!(frame, StubFrame::Reply { value: 7, out } if out == b"ok"));
 }
+
+#[test]
+fn writes_that_the_stub_ignores_have_failed() {
+    for (value, is_written) in [(1, true), (0, false)] {
+        let mut reply = vec![0; channel::ANSWER_LEN];
+        (reply[0], reply[8]) = (1, value);
+        let (ours, mut theirs) = UnixStream::pair().unwrap();
+        theirs.write_all(&reply).unwrap();
+        let mut deputy = Deputy::new(ours.into(), 0, 0);
+        let output = (crate::sys::ids::Fd(3), queue::Output::Seek(1));
+        deputy.output_later(output, 0, None).unwrap();
+        assert_eq!(deputy.finish_writes().is_ok(), is_written);
+    }
+}
