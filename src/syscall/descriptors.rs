@@ -60,7 +60,8 @@ impl Change {
             abi::SYS_CLOSE => Some(Change::Closed(first..=first)),
             abi::SYS_CLOSE_RANGE if args[2] & LATER == 0 => {
                 // Numbers end where signed ones do.
-                let last = i32::try_from(args[1] as u32).unwrap_or(i32::MAX);
+                let [first, last] =
+                    [args[0], args[1]].map(|it| i32::try_from(it as u32).unwrap_or(i32::MAX));
                 Some(Change::Closed(first..=last))
             }
             abi::SYS_DUP | abi::SYS_DUP2 | abi::SYS_DUP3 => Some(copied),
@@ -92,6 +93,8 @@ mod tests {
         assert_eq!(of(abi::SYS_CLOSE_RANGE, [4, all, 4], 0), None);
         let closed = Some(Change::Closed(4..=i32::MAX));
         assert_eq!(of(abi::SYS_CLOSE_RANGE, [4, all, 0], 0), closed);
+        let beyond = Some(Change::Closed(i32::MAX..=i32::MAX));
+        assert_eq!(of(abi::SYS_CLOSE_RANGE, [all, all, 0], 0), beyond);
         assert_eq!(
             of(abi::SYS_CLOSE, [4, 0, 0], 0),
             Some(Change::Closed(4..=4))

@@ -46,6 +46,34 @@ for _ in range(200): [os.fdopen(fd, "rb").close() for fd in os.pipe()]' || fail 
         "#);
 }
 
+/// The first command shows how many pipes there are, and that home has `close_range`.
+#[test]
+fn a_command_needs_few_requests_for_its_fds() {
+    run(r#"
+        mosrun -L -2 $(python) -Sc 'import subprocess
+for _ in range(20): assert subprocess.run(["/bin/echo", "a"], capture_output=True).stdout == b"a\n"' || fail "status $?"
+        [ $(count '] request 59 ') -ge 20 ] || fail "the commands were not started remotely"
+        made=$(count '] request \(293\|436\) ')
+        [ $made -lt 30 ] || fail "$made requests for pipe2 and close_range"
+        made=$(count '] request 3 flags [^ ]* \[[12],')
+        [ $made -lt 10 ] || fail "$made closes of inherited pipes"
+        "#);
+}
+
+/// Timeouts add requests, so this counts the scripts that ask for no open.
+#[test]
+fn the_lookup_of_an_output_comes_with_the_open_of_its_input() {
+    run(r#"
+        mkdir in out; for n in $(seq 100); do echo $n >in/$n.a; done; touch out/50.b
+        mosrun -L -2 perl -e 'for (1..100) {
+            open I, "in/$_.a"; $line = <I>; close I; print "$_\n" if -e "out/$_.b";
+            open O, ">out/$_.b"; print O $line; close O }' >found || fail "status $?"
+        [ "$(cat found)" = 50 -a "$(cat out/100.b)" = 100 ] || fail "found $(cat found)"
+        made=$(count '] request 0 flags 0x4')
+        [ $made -lt 70 ] || fail "$made requests for lookups"
+        "#);
+}
+
 /// Each mode has at least 2,000 writes, or 1,400 syscalls on small files. On a slow machine, timeouts
 /// add up to one request for each 10 ms.
 fn needs_few_requests(options: &str, limits: &str) {

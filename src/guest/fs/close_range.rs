@@ -1,10 +1,12 @@
-//! `close_range` over hidden fds: home closes the ranges between them.
+//! `close_range`. Home closes the ranges between the hidden fds.
 
 use std::io;
 
+use super::deferred::record_success;
 use crate::guest::forward;
 use crate::guest::host::Syscall;
 use crate::guest::task::{Action, Current, padded};
+use crate::sys::abi;
 
 const CLOSE_RANGE_UNSHARE: u64 = 2;
 
@@ -22,6 +24,29 @@ fn around((first, last): (u32, u32), hidden: impl Iterator<Item = i32>) -> Vec<(
     ranges
 }
 
+fn queue_ranges(current: &mut Current, range: (u32, u32), flags: u64) -> io::Result<()> {
+    for (first, last) in around(range, current.fds().hidden().iter()) {
+        let args = padded([first.into(), last.into(), flags]);
+        current.deputy().call_soon(abi::SYS_CLOSE_RANGE, args)?;
+    }
+    Ok(())
+}
+
+/// Without flags, it cannot fail unless a seccomp filter at home denies it.
+pub(super) fn try_defer(current: &mut Current, call: &Syscall) -> io::Result<Option<Action>> {
+    let ([first, last, flags, ..], fds) = (call.args, current.fds());
+    let is_plain = fds.local().next().is_none() && fds.shared_memory().is_empty();
+    let is_valid = flags == 0 && first as u32 <= last as u32;
+    if !(is_plain && is_valid && fds.has_close_range() && current.may_defer()) {
+        return Ok(None);
+    }
+    queue_ranges(current, (first as u32, last as u32), 0)?;
+    current.invalidate_caches();
+    record_success(current, call, 0);
+    Ok(Some(Action::Reply(0)))
+}
+
+/// For a range that contains hidden fds.
 pub fn close_range(current: &mut Current, call: &Syscall) -> io::Result<Action> {
     let [first, last, flags, ..] = call.args;
     let (first, last) = (first as u32, last as u32);
@@ -36,17 +61,14 @@ pub fn close_range(current: &mut Current, call: &Syscall) -> io::Result<Action> 
     if !current.is_single_threaded() && flags & CLOSE_RANGE_UNSHARE != 0 {
         return Ok(Action::GoHome("unshares its threads' descriptor table"));
     }
-    let args = |(from, to): (u32, u32)| padded([from.into(), to.into(), flags]);
-    for range in around((first, last), current.fds().hidden().iter()) {
-        current.deputy().call_soon(call.nr, args(range))?;
-    }
+    queue_ranges(current, (first, last), flags)?;
     if !current.is_single_threaded() {
         // Another thread could get a new channel in these ranges.
         current.deputy().make_later()?;
     }
     // A range without fds gives the same result, and carries the deferred syscalls along.
     let mut empty = *call;
-    empty.args = args((u32::MAX, u32::MAX));
+    empty.args = padded([u32::MAX.into(), u32::MAX.into(), flags]);
     Ok(forward::to_home_uninterruptibly(current, &empty))
 }
 

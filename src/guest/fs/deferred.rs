@@ -51,6 +51,7 @@ pub(super) fn record_success(current: &mut Current, call: &Syscall, result: i64)
     };
     match nr {
         abi::SYS_CLOSE_RANGE if args[2] != 0 => table.forget_proven(),
+        abi::SYS_CLOSE_RANGE => table.prove_close_range(),
         abi::SYS_SETRLIMIT => current.on_rlimit_changed(),
         abi::SYS_PRLIMIT64 if args[2] != 0 => current.on_rlimit_changed(),
         _ => {}

@@ -172,14 +172,17 @@ impl Files {
         current: &mut Current,
         call: &Syscall,
     ) -> io::Result<Option<Action>> {
-        if call.nr == abi::SYS_PIPE2 {
-            let is_created = self.cache.create_pipe(current, &mut self.open, call)?;
-            return Ok(is_created.then_some(Action::ReplyCheckingFds(0)));
-        }
-        match deferred::try_defer(current, call)? {
-            None => self.cache.on_path(current, &mut self.open, call),
-            action => Ok(action),
-        }
+        let (cache, files) = (&mut self.cache, &mut self.open);
+        Ok(match call.nr {
+            abi::SYS_PIPE2 => {
+                (cache.create_pipe(current, files, call)?).then_some(Action::ReplyCheckingFds(0))
+            }
+            abi::SYS_CLOSE_RANGE => close_range::try_defer(current, call)?,
+            _ => match deferred::try_defer(current, call)? {
+                None => cache.on_path(current, files, call)?,
+                action => action,
+            },
+        })
     }
 
     /// Call when a request has passed the gate. Returns the result if it need not be sent.

@@ -7,6 +7,8 @@ pub(super) mod descriptor;
 mod write_rate;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::guest::host::Syscall;
 use crate::guest::task::fd_table::descriptor::{Descriptor, FdKind};
@@ -32,6 +34,8 @@ pub struct FdTable {
     new_files: BTreeSet<Fd>,
     /// One more than the highest fd obtained under the present `RLIMIT_NOFILE`.
     proven_limit: u32,
+    /// Home has executed `close_range` for the process or a relative, which all have the same filters.
+    has_close_range: Arc<AtomicBool>,
     pub(super) installs: u64,
 }
 
@@ -57,8 +61,19 @@ impl FdTable {
     pub(super) fn inherit(&mut self, parent: &FdTable) {
         self.proven_limit = parent.proven_limit;
         self.installs = parent.installs;
+        self.has_close_range = Arc::clone(&parent.has_close_range);
         for (fd, info) in &parent.entries {
             if info.is_at_home() && info.proven.is_some() {
+                self.get_mut(*fd).proven = info.proven;
+            }
+        }
+    }
+
+    /// Keeps what is known of the fds that stay open.
+    pub(super) fn inherit_on_exec(&mut self, old: &FdTable) {
+        self.has_close_range = Arc::clone(&old.has_close_range);
+        for (fd, info) in old.entries.iter().filter(|(_, it)| it.is_at_home()) {
+            if info.proven.is_some_and(|it| it.cloexec == Some(false)) {
                 self.get_mut(*fd).proven = info.proven;
             }
         }
@@ -253,6 +268,14 @@ impl FdTable {
             allowed: self.proven_limit,
         };
         foregone::of_descriptor(call.nr, &call.args, self.get(call.fd()).proven?, context)
+    }
+
+    pub fn has_close_range(&self) -> bool {
+        self.has_close_range.load(Ordering::Relaxed)
+    }
+
+    pub fn prove_close_range(&self) {
+        self.has_close_range.store(true, Ordering::Relaxed);
     }
 
     pub fn forget_proven(&mut self) {

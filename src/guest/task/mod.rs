@@ -193,6 +193,7 @@ impl Task {
 
     /// Also resumes a vfork parent.
     pub fn inherit_on_exec(&mut self, old: &mut Task) {
+        self.fds.inherit_on_exec(&old.fds);
         self.migration = old.migration.on_exec();
         self.load = old.load;
         if let Some(parent) = &old.vfork_parent {

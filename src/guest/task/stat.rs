@@ -80,7 +80,11 @@ impl FileStat {
 
     /// Whether it is a regular file or a directory, which can be opened without side effects.
     pub fn is_plain(&self) -> bool {
-        self.is_regular() || self.mode & Self::S_IFMT == Self::S_IFDIR
+        self.is_regular() || self.is_directory()
+    }
+
+    pub(crate) fn is_directory(&self) -> bool {
+        self.mode & Self::S_IFMT == Self::S_IFDIR
     }
 
     /// The file's identity across the cluster.

@@ -7,11 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::UNIX_EPOCH;
 
 use crate::guest::task::FileStat;
+use crate::migrate::deputy::script::{Script, Step};
+use crate::sys::abi;
 use crate::sys::filesystems::Filesystem;
 use crate::sys::ids::Fd;
+use crate::wire::warden::{self, Call};
 
 const MAX_OPENS: usize = 48;
-/// The opens that justify a request to check for locks.
+/// The opens that justify a check for locks, unless the program has used opens ahead before.
 const MIN_OPENS: u32 = 8;
 /// Also bounds the duplicates that are deferred in a row.
 const MAX_FREE: usize = 2 * MAX_OPENS + 16;
@@ -32,10 +35,6 @@ impl Window {
         let has_room = self.asked <= self.extra;
         self.asked += usize::from(has_room);
         has_room
-    }
-
-    pub fn on_use(&mut self) {
-        self.used += 1;
     }
 
     fn restart(&mut self, was_cut_short: bool) {
@@ -67,9 +66,17 @@ pub struct OpenAhead {
     /// The process holds no record lock or lease.
     is_unlocked: bool,
     opens: u32,
+    /// The opens ahead that the program has used.
+    used: usize,
     filesystems: BTreeMap<u64, Filesystem>,
     /// Of the file that was opened last.
     device: u64,
+}
+
+/// Adds the question whether the process holds no record lock or lease. If so, its result is 1.
+pub fn ask_if_unlocked(script: &mut Script) -> Step {
+    let question = script.input(warden::IsUnlocked.encode().path().as_bytes());
+    script.call(abi::SYS_OPEN, &[question])
 }
 
 impl OpenAhead {
@@ -77,10 +84,25 @@ impl OpenAhead {
         self.is_unlocked = false;
     }
 
-    /// Counts an open. Returns whether to ask home about locks, which gets ever rarer.
-    pub fn wants_lock_check(&mut self) -> bool {
+    /// Counts an open. Returns whether to ask home about locks, which gets ever rarer. `expected` gives
+    /// [`OpenAhead::used`] of the program's last run.
+    pub fn wants_lock_check(&mut self, expected: impl FnOnce() -> u8) -> bool {
         self.opens = self.opens.saturating_add(1);
+        if self.opens == 1 {
+            self.windows[0].extra = usize::from(expected()).min(MAX_OPENS - 1);
+            return self.windows[0].extra > 0;
+        }
         !self.is_unlocked && self.opens >= MIN_OPENS && self.opens.is_power_of_two()
+    }
+
+    /// How many files a next run should open ahead from its start on. `None` if it has opened none.
+    pub fn used(&self) -> Option<u8> {
+        (self.opens > 0).then_some(self.used.min(MAX_OPENS) as u8)
+    }
+
+    pub fn on_use(&mut self, is_directory: bool) {
+        self.used += usize::from(!is_directory);
+        self.window(is_directory).used += 1;
     }
 
     pub fn on_unlocked(&mut self) {

@@ -5,6 +5,7 @@
 //! learned anything newer.
 
 mod ahead;
+mod analogy;
 mod batch;
 mod blocks;
 mod contents;
@@ -151,6 +152,9 @@ impl FileCache {
     pub fn on_program_end(&mut self) {
         self.predictor.end_run();
         self.head_size.learn(self.predictor.history());
+        if let Some(count) = self.ahead.used() {
+            self.predictor.record_opens_ahead(count);
+        }
     }
 
     pub fn begin_syscall(&mut self, current: &mut Current, call: &Syscall) -> io::Result<()> {

@@ -208,6 +208,7 @@ impl AskedOpen {
         let repeat = repeat.map(|_| FirstRead::Repeat);
         let mut is_mappable = false;
         let (choice, statfs, head) = match self.contents {
+            Contents::File { .. } if status.is_directory() => (None, None, None),
             Contents::File {
                 choice,
                 read,

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use super::ahead::ask_if_unlocked;
 use super::contents::Contents;
 use super::fetch::{Fetch, Fetched};
 use super::head_size::Choice;
@@ -105,18 +106,18 @@ impl FileCache {
             return Ok(None);
         }
         let mut fetch = self.begin(current);
-        if may_open_ahead(current)
-            && self.ahead.wants_lock_check()
-            && current.deputy().is_unlocked()?
-        {
-            self.ahead.on_unlocked();
-        }
+        let expected = || self.predictor.opens_ahead();
+        let unlocked = (may_open_ahead(current) && self.ahead.wants_lock_check(expected))
+            .then(|| ask_if_unlocked(&mut fetch.script));
         let choice = self.choose_head(query);
         let direct = choice.and_then(|it| self.read_head_directly(query, head_len(it)));
         let getcwd = (self.heads.wants_cwd(query))
             .then(|| Query::new(Kind::Getcwd, CWD, Vec::new()).ask(&mut fetch));
         let asked = AskedOpen::now(&mut fetch, query, choice, &self.ahead);
         let (mut predictions, fetched) = self.request_ahead(current, fetch, query)?;
+        if unlocked.and_then(|it| fetched.value(it)) == Some(1) {
+            self.ahead.on_unlocked();
+        }
         if let Some(cwd) = getcwd.and_then(|it| it.answer(&fetched)) {
             self.heads.on_cwd(&cwd);
         }
@@ -169,7 +170,7 @@ impl FileCache {
         log::trace!("fd {fd} was opened ahead");
         current.deputy().give(opened.fd.0, fd.0, query.flags.into());
         self.batch.forget(fd);
-        self.ahead.window(opened.choice.is_none()).on_use();
+        self.ahead.on_use(opened.choice.is_none());
         self.scan.on_query(query);
         self.hits += 1;
         let anchor = self.predictor.anchor(query);

@@ -6,9 +6,11 @@
 
 use std::sync::Arc;
 
+use super::analogy::Analogy;
 use super::history::{History, decode, encode};
 use super::query::{CWD, Kind, Query};
 use super::store::key;
+use crate::config::Optimization;
 
 pub const MAX_RUN: usize = 96;
 
@@ -29,6 +31,7 @@ pub struct Predictor {
     anchors: Vec<(Anchor, usize)>,
     run_key: u64,
     previous_key: u64,
+    analogy: Analogy,
 }
 
 impl Predictor {
@@ -40,6 +43,7 @@ impl Predictor {
             anchors: Vec::new(),
             run_key: 0,
             previous_key: 0,
+            analogy: Analogy::default(),
         }
     }
 
@@ -50,6 +54,18 @@ impl Predictor {
     /// The history key for some fact about this program's use of a path.
     pub fn key_of(&self, fact: &str, query: &Query) -> u64 {
         key((self.program, fact, query))
+    }
+
+    /// How many files the program's last run has used that were opened ahead.
+    pub fn opens_ahead(&self) -> u8 {
+        let recorded = self.history.get(key((self.program, "opens")));
+        recorded.and_then(|it| it.first().copied()).unwrap_or(0)
+    }
+
+    pub fn record_opens_ahead(&self, count: u8) {
+        if count != self.opens_ahead() {
+            self.history.put(key((self.program, "opens")), &[count]);
+        }
     }
 
     /// The likely successors of a query, through at most `opens` further opens.
@@ -81,6 +97,13 @@ impl Predictor {
                 None => break,
             }
             run_key = own;
+        }
+        if Optimization::LookupPrefetch.is_enabled()
+            && queries.iter().all(|it| it.kind != Kind::Open)
+        {
+            let mut analogous = self.analogy.predict(query);
+            analogous.retain(|it| !queries.contains(it));
+            queries.append(&mut analogous);
         }
         queries.retain(|query| self.history.has_root(query));
         (queries, Some(anchor))
@@ -148,6 +171,7 @@ impl Predictor {
     pub fn on_open(&mut self, query: &Query) {
         self.run.push(query.clone());
         self.end_run();
+        self.analogy.on_open(query);
     }
 
     /// Makes the next queries the successors of a request.
@@ -177,6 +201,7 @@ impl Predictor {
                 }
             }
         }
+        self.analogy.on_run(&self.run);
         self.run.clear();
     }
 }

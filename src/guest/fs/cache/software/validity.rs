@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::super::ahead::FreeFds;
+use super::super::ahead::{FreeFds, ask_if_unlocked};
 use super::super::fetch::Fetch;
 use super::super::query::{Answer, CWD, Kind, Query};
 use super::manifest::{Gap, Manifest, Resolved};
@@ -13,7 +13,6 @@ use crate::guest::task::{Current, FileStat, Version, padded};
 use crate::migrate::deputy::script::{Arg, Step};
 use crate::sys::abi;
 use crate::syscall::PAST_WARDEN;
-use crate::wire::warden::{self, Call};
 
 /// Bounds the staleness that a program could detect with its clock alone.
 const LIFETIME: Duration = Duration::from_millis(250);
@@ -110,8 +109,7 @@ impl Validity {
 /// Asks the warden about locks, and opens the lowest free fds.
 fn ask_free_fds(fetch: &mut Fetch) -> (Step, [Step; FREE_FDS]) {
     let script = &mut fetch.script;
-    let question = script.input(warden::IsUnlocked.encode().path().as_bytes());
-    let unlocked = script.call(abi::SYS_OPEN, &[question]);
+    let unlocked = ask_if_unlocked(script);
     let args = [script.input(b"/"), Arg::Word(abi::O_PATH | PAST_WARDEN)];
     let opens = std::array::from_fn(|_| script.open(abi::SYS_OPEN, &args));
     (unlocked, opens)
