@@ -60,6 +60,62 @@ for _ in range(20): assert subprocess.run(["/bin/echo", "a"], capture_output=Tru
         "#);
 }
 
+/// The `stat` has home close the second pipe, and open two files ahead under its numbers.
+#[test]
+fn a_file_that_was_opened_ahead_is_not_taken_for_a_pipe() {
+    run(r#"
+        touch x; echo a >a; echo b >b
+        mosrun -L -2 $(python) -Sc 'import os, stat
+for _ in range(12):
+    for _ in range(4):
+        os.umask(0o22); os.stat("x")
+        for name in "ab": os.close(os.open(name, os.O_RDONLY))
+    fds = [*os.pipe()]
+    os.stat("x")
+    fds += os.pipe()
+    assert all(stat.S_ISFIFO(os.fstat(it).st_mode) for it in fds)
+    if os.fork() == 0: os._exit(0)
+    os.wait()
+    for it in fds: os.close(it)' || fail "status $?"
+        "#);
+}
+
+/// The loop outlasts any window.
+#[test]
+fn readahead_keeps_the_status_flags() {
+    run(r#"
+        head -c 4000000 /dev/zero >data
+        mosrun -L -2 $(python) -Sc 'import fcntl, os, time
+for _ in range(2):
+    fd = os.open("data", os.O_RDONLY | os.O_NONBLOCK)
+    fcntl.fcntl(fd, fcntl.F_SETFL, 0)
+    for _ in range(100): os.read(fd, 10)
+    end = time.monotonic() + 0.3
+    while time.monotonic() < end: pass
+    os.read(fd, 10)
+    assert os.get_blocking(fd)
+    os.close(fd)' || fail "status $?"
+        "#);
+}
+
+#[test]
+fn a_generated_file_has_its_native_offset() {
+    run(r#"
+        mosrun -L -2 $(python) -Sc 'import mmap, os
+for is_shared in False, True:
+    fd = os.open("/proc/self/maps", os.O_RDONLY)
+    if is_shared: os.dup(fd)
+    size = len(os.read(fd, 1 << 20))
+    size += len(os.read(fd, 1 << 20))
+    more = [mmap.mmap(-1, 4096, mmap.MAP_PRIVATE, it % 2) for it in range(9)]
+    assert os.lseek(fd, 0, os.SEEK_CUR) == os.lseek(fd, size, os.SEEK_SET) == size
+    assert os.read(fd, 9) == b""
+    assert os.lseek(fd, -size, os.SEEK_CUR) == 0
+    assert os.read(fd, 9) == os.pread(fd, 9, 0) != b""
+assert os.open("/proc/self/whereami", os.O_CREAT) == 2' || fail "status $?"
+        "#);
+}
+
 /// Timeouts add requests, so this counts the scripts that ask for no open.
 #[test]
 fn the_lookup_of_an_output_comes_with_the_open_of_its_input() {

@@ -75,6 +75,7 @@ impl Contents {
         else {
             return Ok(None);
         };
+        self.open = None;
         let count = blocks.read(&mut self.window, state, cx, read)?;
         if count.is_none() {
             (self.blocks, self.window) = Default::default();

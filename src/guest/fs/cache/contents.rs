@@ -9,7 +9,7 @@ use super::opening::AskedOpen;
 use super::query::Query;
 use super::readahead::Readahead;
 use super::window::Window;
-use crate::guest::fs::file::{Context, FileOp, Read, Source, State, Validity};
+use crate::guest::fs::file::{Context, FileOp, FileType, Read, Source, State, Validity};
 use crate::guest::task::{Current, Thread};
 
 /// The bytes after which reads count as sequential.
@@ -20,7 +20,7 @@ const MIN_DIRECT: u64 = 16 << 10;
 #[derive(Default)]
 pub(crate) struct Contents {
     pub(super) window: Window,
-    /// The open of a regular file, until its results have been revalidated.
+    /// The open of a regular file, until its results have been revalidated or replaced.
     pub(super) open: Option<(Query, Choice)>,
     pub(super) blocks: Option<Blocks>,
     /// It is known to be on shared storage.
@@ -84,6 +84,14 @@ impl Source for Contents {
 }
 
 impl Contents {
+    /// Only a file that is open for reading can have blocks on this node.
+    pub(crate) fn of(file_type: FileType) -> Contents {
+        Contents {
+            search_at: u64::MAX * u64::from(file_type == FileType::Writable),
+            ..Contents::default()
+        }
+    }
+
     /// Call when home has executed a read.
     pub(crate) fn on_forwarded_read(&mut self, current: &Current, count: u64) {
         self.sent += count;

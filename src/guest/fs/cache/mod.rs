@@ -392,6 +392,7 @@ impl FileCache {
         let stamp = Stamp::renewable(current.version(), self.latency);
         current.deputy().hold_deferred(stamp.limit());
         self.batch.restart(stamp);
+        self.pipes.on_request();
         Ok(fetched)
     }
 

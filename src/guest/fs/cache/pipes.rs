@@ -45,6 +45,11 @@ impl Pipes {
         self.previous = std::mem::take(&mut self.recent);
     }
 
+    /// Home has closed the spares, and others may have their numbers now.
+    pub fn on_request(&mut self) {
+        self.spares.clear();
+    }
+
     pub fn on_success(&mut self, current: &Current, call: &Syscall) {
         if let Some((flags, ends)) = new_pipe(current, call)
             && self.recent.len() < MAX_PIPES
@@ -104,7 +109,6 @@ impl FileCache {
 
     /// Makes no request unless a further pipe is expected.
     fn request_pipes(&mut self, current: &mut Current, flags: u64) -> io::Result<()> {
-        self.pipes.spares.clear();
         let expected = self.pipes.previous.get(self.pipes.recent.len()..);
         let expected = expected.unwrap_or_default().to_vec();
         if expected.len() < 2 || expected[0].flags != flags {

@@ -105,6 +105,10 @@ impl Contents {
             false => None,
         };
         let len = area.map_or(len.min(MAX_INLINE), |_| len);
+        if len < read.len {
+            return Ok(false);
+        }
+        self.open = None;
         let mut fetch = cx.cache.begin(cx.current);
         let (script, fd) = (&mut fetch.script, Arg::Word(cx.fd.arg()));
         if cx.current.program_flag() != 0 {

@@ -165,7 +165,7 @@ impl OpenFile {
     fn fall_back_to_home(&mut self) -> bool {
         let can = !matches!(self.backing, Backing::Home(_) | Backing::Procfs(_));
         if can {
-            *self = OpenFile::new(self.state.file_type, Contents::default());
+            *self = OpenFile::new(self.state.file_type, Contents::of(self.state.file_type));
         }
         can
     }

@@ -77,7 +77,7 @@ impl State {
     }
 
     /// The result of an lseek(2), if this determines it.
-    pub(super) fn seek_target(&self, offset: i64, whence: u64) -> Option<u64> {
+    pub fn seek_target(&self, offset: i64, whence: u64) -> Option<u64> {
         let (now, end) = (self.offset?, self.stat().map(|it| it.size));
         let base = match whence {
             abi::SEEK_SET => 0,

@@ -32,6 +32,8 @@ pub(crate) struct ProcFile {
     end: u64,
     /// Nothing but the host can have moved the offset since it was last known.
     is_tracked: bool,
+    /// The offset at home may be [`ProcFile::end_at_home`] instead of `end`.
+    is_behind: bool,
     /// The offset at home refers to the real file rather than the snapshot.
     is_translated: bool,
 }
@@ -44,6 +46,7 @@ impl ProcFile {
             snapshot: Vec::new(),
             end: 0,
             is_tracked: true,
+            is_behind: false,
             is_translated: false,
         }
     }
@@ -67,7 +70,8 @@ impl ProcFile {
     }
 
     /// Sets the offset at home, at once if others may use it.
-    fn move_to(&self, state: &mut State, cx: &mut Context, offset: u64) -> io::Result<()> {
+    fn move_to(&mut self, state: &mut State, cx: &mut Context, offset: u64) -> io::Result<()> {
+        self.is_behind = offset != self.end;
         state.offset = None;
         state.set_offset(cx, offset)?;
         state.offset = Some(self.end);
@@ -79,24 +83,32 @@ impl ProcFile {
 }
 
 impl Source for ProcFile {
+    /// Finds the program's offset. Before the program leaves the end of the text, home gets that offset.
     fn prepare(&mut self, state: &mut State, cx: &mut Context, op: &FileOp) -> io::Result<()> {
-        if matches!(op, FileOp::Read(read) if read.offset.is_some()) {
+        if matches!(op, FileOp::Read(read) if read.offset.is_some()) && !self.is_behind {
             return Ok(());
         }
         let is_alone = cx.current.fds().get(cx.fd).is_exclusive && cx.current.is_single_threaded();
         let was_tracked = std::mem::replace(&mut self.is_tracked, is_alone);
         if !was_tracked || !is_alone || state.offset.is_none() {
             let args = [cx.fd.arg(), 0, abi::SEEK_CUR];
-            state.offset = match cx.current.try_home(abi::SYS_LSEEK, args)?.try_into().ok() {
-                Some(offset) if offset == self.end_at_home() => Some(self.end),
-                offset => offset,
+            let offset = cx.current.try_home(abi::SYS_LSEEK, args)?.try_into().ok();
+            self.is_behind &= offset == Some(self.end_at_home()) && offset != Some(self.end);
+            state.offset = if self.is_behind {
+                Some(self.end)
+            } else {
+                offset
             };
         }
-        if op.is_jump() && state.offset == Some(self.end) && self.end != self.end_at_home() {
-            self.move_to(state, cx, self.end)?;
-            self.end = 0;
+        let target = match *op {
+            FileOp::Seek { offset, whence } => state.seek_target(offset, whence),
+            FileOp::Read(Read { offset, .. }) => offset.or(state.offset),
+            _ => state.offset,
+        };
+        match self.is_behind && target != Some(self.end) {
+            true => self.move_to(state, cx, self.end),
+            false => Ok(()),
         }
-        Ok(())
     }
 
     fn read(
@@ -108,17 +120,6 @@ impl Source for ProcFile {
         let Some(start) = read.offset.or(state.offset) else {
             return Ok(None);
         };
-        if read.offset.is_some() && self.end != self.end_at_home() {
-            // The next snapshot has another end.
-            self.prepare(
-                state,
-                cx,
-                &FileOp::Seek {
-                    offset: 0,
-                    whence: abi::SEEK_SET,
-                },
-            )?;
-        }
         let snapshot = match start > 0 && start == self.end {
             true => self.snapshot.clone(),
             false => match text::generate(cx.current, cx.fd, self, cx.maps, cx.cpu)? {
@@ -154,6 +155,7 @@ impl ProcFiles<'_> {
                     snapshot: saved.text,
                     end: saved.read,
                     is_tracked: false,
+                    is_behind: true,
                     ..ProcFile::new(saved.path, file)
                 };
                 self.add(task, Fd(saved.fd), file);
