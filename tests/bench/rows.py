@@ -15,7 +15,7 @@ from cluster import home_megabytes, received_mb, sent_mb, shell, wait_until
 
 SAMPLE_SECONDS = 0.1
 # For a few seconds and for a minute on one CPU. Later tasks of the first two take longer.
-TASKS = {"primes": (15, 60), "joblib": (10, 60), "make": (12, 140), "xargs": (12, 210)}
+TASKS = {"primes": (15, 60), "joblib": (10, 60), "make": (12, 140), "xargs": (12, 210), "commands": (30, 400)}
 # The milliseconds and kilobytes of a task.
 GAINS = (1, 0), (30, 0), (1000, 0), (30, 100), (1000, 1000), (1000, 20_000)
 LOSSES = "joblib", "long", "short", "append", "command", "memory"
@@ -57,8 +57,13 @@ def speed(options, link, job, tasks):
         "joblib": f"{PYTHON} primes_with.py joblib {count}",
         "make": f"make -srB -j3 UNITS={count}",
         "xargs": f"sh xargs.sh {count}",
+        "commands": f"{PYTHON} commands.py pool {count}",
     }[job]
-    with_dask = {"primes": "dask", "joblib": "joblib-dask"}.get(job)
+    with_dask = {
+        "primes": "primes_with.py dask",
+        "joblib": "primes_with.py joblib-dask",
+        "commands": "commands.py dask",
+    }.get(job)
 
     def run(side, command):
         progress(side)
@@ -81,7 +86,7 @@ def speed(options, link, job, tasks):
                 run("distcc", f"{command} CC='distcc gcc'")
         elif with_dask:
             with cluster.dask([HOME, *cluster.servers], threads=1):
-                run(side, f"{PYTHON} primes_with.py {with_dask} {count}")
+                run(side, f"{PYTHON} {with_dask} {count}")
     compare(outputs)
     row["speed-up, later"] = row["home alone"] / row["mos later"]
     return dict(sorted(row.items(), key=lambda it: it[0].startswith("%")))
@@ -127,19 +132,20 @@ def expect_remote(cluster, count):
     assert found == count, f"{found} processes are remote instead of {count}"
 
 
-def rate(options, link, kind):
+def rate(options, link, kind, task="call"):
     """Trivial tasks per second, as the median of three turns. The 16 workers of mos are placed with
-    mosmigrate; Dask has 16 threads in two processes. Emulated: two servers share one real CPU."""
+    mosmigrate; Dask has 16 threads in two processes. Those of rate-commands each run printf(1)
+    with subprocess.run. Emulated: two servers share one real CPU."""
     cluster, workers = Cluster(link, servers=2, cpus=8), 16
     command = f"{PYTHON} rate.py {workers} {options.scale}"
     jobs = {
-        "home alone": cluster.start(f"{command} {kind}"),
-        "mos": cluster.start(f"{options.mosrun} --workers -L -h {command} {kind}"),
+        "home alone": cluster.start(f"{command} {kind} {task}"),
+        "mos": cluster.start(f"{options.mosrun} --workers -L -h {command} {kind} {task}"),
     }
     read_line(jobs["home alone"])
     cluster.migrate(read_line(jobs["mos"]).split())
     with cluster.dask(cluster.servers, threads=workers // 2):
-        jobs["Dask"] = cluster.start(f"{command} dask")
+        jobs["Dask"] = cluster.start(f"{command} dask {task}")
         read_line(jobs["Dask"])
         turns = [{side: float(ask(job)) for side, job in jobs.items()} for _ in range(4)]
         expect_remote(cluster, workers + 2)
@@ -399,6 +405,7 @@ ROWS = {
     **{f"minute-{job}": (speed, job, long) for job, (_, long) in TASKS.items()},
     **{f"start-{it}": (start, it) for it in ("joblib", "spawn")},
     **{f"rate-{it}": (rate, it) for it in ("pool", "executor", "joblib")},
+    "rate-commands": (rate, "pool", "command"),
     "survive-python": (survive, "python", "pool"),
     "survive-sort": (survive, "sort", "executor"),
     "survive-tree": (survive, "tree", "joblib"),
