@@ -14,11 +14,22 @@ from cluster import DASK_WORKER, HOME, PYTHON, TIMEOUT, Cluster, finish, has_out
 from cluster import home_megabytes, received_mb, sent_mb, shell, wait_until
 
 SAMPLE_SECONDS = 0.1
+# Home's, and the one that the servers share.
+REAL_CPUS = 2
 # For a few seconds and for a minute on one CPU. Later tasks of the first two take longer.
 TASKS = {"primes": (15, 60), "joblib": (10, 60), "make": (12, 140), "xargs": (12, 210), "commands": (30, 400)}
 # The milliseconds and kilobytes of a task.
 GAINS = (1, 0), (30, 0), (1000, 0), (30, 100), (1000, 1000), (1000, 20_000)
 LOSSES = "joblib", "long", "short", "append", "command", "memory"
+
+
+class Impossible(Exception):
+    """A round's figures contradict each other, because the machine's speed has changed between its sides."""
+
+
+def check_speed_up(side, factor):
+    if factor > REAL_CPUS:
+        raise Impossible(f"{side} is {factor:.2f} times as fast as home alone, on {REAL_CPUS} CPUs")
 
 
 def progress(step):
@@ -88,6 +99,9 @@ def speed(options, link, job, tasks):
             with cluster.dask([HOME, *cluster.servers], threads=1):
                 run(side, f"{PYTHON} {with_dask} {count}")
     compare(outputs)
+    for side in "mos first", "mos later", "Dask", "distcc":
+        if side in row:
+            check_speed_up(side, row["home alone"] / row[side])
     row["speed-up, later"] = row["home alone"] / row["mos later"]
     return dict(sorted(row.items(), key=lambda it: it[0].startswith("%")))
 
@@ -204,7 +218,9 @@ def gain(options, link, milliseconds, kilobytes):
         if side == "mos":
             row["% remote"] = 100 * remote / elapsed
     compare(outputs)
-    return {"speed-up": row["CPUs, mos"] / row["CPUs, home alone"], **row}
+    speed_up = row["CPUs, mos"] / row["CPUs, home alone"]
+    check_speed_up("mos", speed_up)
+    return {"speed-up": speed_up, **row}
 
 
 def loss(options, link, kind, option):

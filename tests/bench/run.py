@@ -3,7 +3,8 @@
 
 Run it as root on two idle CPUs; the nodes and jobs belong to an ordinary user. It needs gcc, make, distcc,
 iproute2, openssl, and a Python with distributed, joblib, pandas, Pillow and scikit-learn that all users
-can run. MOS_* variables are passed on.
+can run. MOS_* variables are passed on. A round with a speed-up above the number of CPUs is repeated, and its
+row fails if that happens three times in succession.
 """
 import argparse
 import inspect
@@ -20,9 +21,10 @@ import time
 from pathlib import Path
 
 from cluster import CPUS, LINKS, NEW_PIDS
-from rows import ROWS, progress
+from rows import ROWS, Impossible, progress
 
 DEFAULT = "speed:lan minute:lan speed-primes:laptop start rate-pool survive:lan fill:lan fill-pool:laptop bytes:lan import-numpy"
+MAX_ATTEMPTS = 3
 SELF = Path(__file__).resolve()
 
 
@@ -78,10 +80,24 @@ def measure(options, name, link, script=SELF):
         return None
 
 
+def measure_round(options, name, link):
+    """Like `measure`, but discards and repeats a round that is impossible."""
+    for _ in range(MAX_ATTEMPTS):
+        row = measure(options, name, link)
+        if row is None or "impossible" not in row:
+            return row
+        progress(f"(rejected: {row['impossible']})")
+    return None
+
+
 def measure_inside(name, link, options):
     assert os.getppid() == 1, "not in a new PID namespace"
     function, *arguments = ROWS[name]
-    print(json.dumps(function(argparse.Namespace(**json.loads(options)), link, *arguments)))
+    try:
+        row = function(argparse.Namespace(**json.loads(options)), link, *arguments)
+    except Impossible as error:
+        row = {"impossible": str(error)}
+    print(json.dumps(row))
 
 
 def cell(rounds, column):
@@ -123,7 +139,7 @@ def main():
         progress(f"[{step}/{len(steps)}] {name}:{link}")
         # Every other round runs the sides in reverse order.
         options.direction = -1 if len(rounds) % 2 else 1
-        rounds.append(measure(options, name, link))
+        rounds.append(measure_round(options, name, link))
         progress(f"({time.monotonic() - began:.0f} s)\n")
     print_tables(options, results)
     return any(None in it for it in results.values())
