@@ -20,6 +20,7 @@ REAL_CPUS = 2
 TASKS = {"primes": (15, 60), "joblib": (10, 60), "make": (12, 140), "xargs": (12, 210), "commands": (30, 400)}
 # The milliseconds and kilobytes of a task.
 GAINS = (1, 0), (30, 0), (1000, 0), (30, 100), (1000, 1000), (1000, 20_000)
+DATA = "text", "thumbnails", "send", "return", "read", "write"
 LOSSES = "joblib", "long", "short", "append", "command", "memory"
 
 
@@ -248,6 +249,12 @@ def report_home_load(runnable):
         file.write(f"cpu {times}\ncpu0{times}\nbtime 0\nprocs_running {runnable + 1:06}\n")
 
 
+def emulate_home_load():
+    Path("stat").touch()
+    report_home_load(0)
+    shell("mount --bind stat /proc/stat")
+
+
 def time_to_fill(cluster, options):
     """Returns the seconds until 90% of the servers' CPUs are busy, and the percentage reached."""
     began = time.monotonic()
@@ -270,10 +277,9 @@ def fill(options, link, kind):
     """Seconds until 90% of the CPUs of {servers} servers with {cpus} each are busy ("inf": not within {limit} s).
     Emulated: the servers share one real CPU, which their tasks keep yielding, and the later run is given
     the history of workers that computed for a minute. This shows placement, not speed-up."""
-    shell("gcc -O2 -o spin spin.c; gcc -O2 -shared -fPIC -o spin.so spin.c; touch stat")
+    shell("gcc -O2 -o spin spin.c; gcc -O2 -shared -fPIC -o spin.so spin.c")
     os.environ["MOS_PROGRAMS"] = os.path.abspath("history")
-    report_home_load(0)
-    shell("mount --bind stat /proc/stat")
+    emulate_home_load()
     cluster, row = Cluster(link, options.servers, options.cpus), {}
     # A real server has an idle CPU for its daemons. Without one, its link would seem slow.
     for daemon in cluster.processes():
@@ -372,6 +378,34 @@ def data(options, link, kind):
     return dict(sorted(row.items(), key=lambda it: "/" in it[0]))
 
 
+def free(options, link, kind):
+    """MB/s of the data rows' tasks, repeated for 7 s, when mos places a worker for each of three CPUs itself.
+    Home alone has two workers. Emulated: the server's two CPUs are one real one."""
+    emulate_home_load()
+    cluster, row, outputs = Cluster(link, cpus=2), {}, []
+    for side, prefix in [("home alone", ""), ("mos", f"{options.mosrun} --workers")][:: options.direction]:
+        progress(side)
+        job = cluster.start(f"{prefix} {PYTHON} data.py {kind} free")
+        read_line(job)
+        began, before, after = time.monotonic(), cluster.remote_programs(), {}
+        print(file=job.stdin, flush=True)
+        while not has_output(job, SAMPLE_SECONDS):
+            assert time.monotonic() < began + TIMEOUT, f"timed out: {side}"
+            report_home_load(sum(it.node == HOME and it.is_runnable and not it.is_mos for it in cluster.processes()))
+            after.update(cluster.remote_programs())
+        remote = sum(it - before.get(pid, 0) for pid, it in after.items()) / (time.monotonic() - began)
+        seconds = float(read_line(job))
+        report_home_load(0)
+        outputs.append(finish(job))
+        row[side] = float(outputs[-1].split()[0]) / seconds
+        if prefix:
+            row["% remote"] = 100 * remote
+    compare(outputs)
+    speed_up = row["mos"] / row["home alone"]
+    check_speed_up("mos", speed_up)
+    return {"speed-up": speed_up, **row}
+
+
 @contextlib.contextmanager
 def memory_cgroup(pids, megabytes):
     """Moves these processes to a cgroup with this limit and no swap."""
@@ -432,5 +466,6 @@ ROWS = {
     "bytes-pandas": (traffic, "pandas", 1, [1, 1, 1]),
     **{f"memory-{it}": (memory, it) for it in ("pool", "joblib", "xargs")},
     **{f"import-{it}": (imports, it) for it in ("numpy", "pandas")},
-    **{f"data-{it}": (data, it) for it in ("text", "thumbnails", "send", "return", "read", "write")},
+    **{f"data-{it}": (data, it) for it in DATA},
+    **{f"free-{it}": (free, it) for it in DATA},
 }

@@ -1,12 +1,14 @@
-"""Usage: data.py text|thumbnails|send|return|read|write pool|dask
+"""Usage: data.py text|thumbnails|send|return|read|write pool|dask|free
 
 Prints its workers' PIDs. After a line of input it runs the tasks and prints their seconds, and after
 another the MB of their inputs and results, and a checksum. Dask's workers do not have the files, so
-its client reads and writes them.
+its client reads and writes them. `free` is a pool with a worker for each CPU of the cluster. It repeats
+the tasks for some seconds, and prints the mean.
 """
 
 import io
 import multiprocessing
+import os
 import sys
 import tempfile
 import time
@@ -18,6 +20,9 @@ from PIL import Image
 
 KIND, SIDE = sys.argv[1:]
 TASKS = {"text": 2, "thumbnails": 2000, "send": 8, "return": 8, "read": 4, "write": 2}
+WORKERS = int(os.environ.get("MOS_WORKERS", "2")) if SIDE == "free" else 2
+# The `free` rows have three CPUs.
+MIN_TASKS, MIN_SECONDS = (3, 7) if SIDE == "free" else (0, 0)
 BATCH = 50 if KIND == "thumbnails" else 1
 
 
@@ -110,18 +115,20 @@ def main(directory):
         client = distributed.Client(direct_to_workers=True)
         client.run(lambda: (Image.preinit(), floats(0, 0)))
     else:
-        pool = multiprocessing.get_context("fork").Pool(2)
+        pool = multiprocessing.get_context("fork").Pool(WORKERS)
     tasks = [
         (make_input(it, directory / f"in{it}"), directory / f"out{it}")
-        for it in range(TASKS[KIND])
+        for it in range(max(TASKS[KIND], MIN_TASKS))
     ]
     report(*[it.pid for it in multiprocessing.active_children()])
-    began = time.monotonic()
-    if SIDE == "dask":
-        values = run_on_dask(client, tasks)
-    else:
-        values = pool.starmap(with_files, tasks, BATCH)
-    report(time.monotonic() - began)
+    began, turns = time.monotonic(), 0
+    while not turns or time.monotonic() - began < MIN_SECONDS:
+        if SIDE == "dask":
+            values = run_on_dask(client, tasks)
+        else:
+            values = pool.starmap(with_files, tasks, BATCH)
+        turns += 1
+    report((time.monotonic() - began) / turns)
     size, checksum = 0, 0
     for data in map(as_bytes, [*values, *(it for task in tasks for it in task)]):
         size, checksum = size + len(data), zlib.crc32(data, checksum)
