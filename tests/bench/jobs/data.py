@@ -49,7 +49,8 @@ def compute(source, create):
     if KIND == "return":
         return floats(20, source)
     if KIND in ("send", "read"):
-        return (source if KIND == "send" else np.load(source)).sum()
+        # Dask delivers unaligned arrays, whose floats numpy adds in another order.
+        return (source if KIND == "send" else np.load(source)).view(np.uint64).sum()
     with create() as output:
         if KIND == "write":
             np.save(output, floats(100, source))
