@@ -83,6 +83,7 @@ mod unresponsive;
 mod up;
 mod usage;
 mod vdso;
+mod warden_costs;
 mod whole;
 mod worker_counts;
 mod workers;

@@ -317,7 +317,9 @@ impl NewMappings {
 
 /// Returns false if the fd has no file offset, or shares it.
 fn save_offset(current: &mut Current, fd: Fd) -> io::Result<bool> {
-    if !current.fstat(fd)?.is_ok_and(|stat| stat.is_plain()) || !current.deputy().has_alone(fd.0)? {
+    let is_own = current.fstat(fd)?.is_ok_and(|stat| stat.is_plain())
+        && (current.fds().get(fd).is_exclusive || current.deputy().has_alone(fd.0)?);
+    if !is_own {
         return Ok(false);
     }
     let offset = current.try_home(abi::SYS_LSEEK, [fd.arg(), 0, abi::SEEK_CUR])?;

@@ -36,6 +36,7 @@ impl Warden {
         request: Request,
         text: u64,
     ) -> Option<Response> {
+        log::trace!("process {pid} asks: {request:?}");
         Some(match request {
             RemoteTime(of, other) => self.on_time_query(HostQuery::about(*call, pid, of, other))?,
             PeakMemory(of, other) => {
