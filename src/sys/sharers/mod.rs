@@ -7,7 +7,9 @@ mod mappings;
 mod offsets;
 mod scan;
 
-use std::io;
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::{fs, io};
 
 pub(crate) use self::mappings::{SharedMappings, has_mapped_writer};
 pub(crate) use self::offsets::{is_sole_owner, record_inherited};
@@ -17,7 +19,7 @@ use super::ids::{Fd, Pid};
 use super::writers::MappedId;
 use super::{ancestry, limits, procfs, tracked};
 
-static FDS: Scanner<(Fd, String)> = Scanner::new(fd_table);
+static FDS: Scanner<(Fd, String)> = Scanner::new(sharable_fds);
 static MAPS: Scanner<Mapped> = Scanner::new(mapped_files);
 
 /// The fds of a process, with their link targets in `/proc`.
@@ -32,6 +34,21 @@ pub(crate) struct Mapped {
 pub(crate) fn fd_table(pid: Pid) -> io::Result<FdTable> {
     let all = procfs::fds(pid.0)?.into_iter();
     Ok(all.map(|(fd, name)| (Fd(fd), name)).collect())
+}
+
+/// `mos-software` may have thousands of files open. It has opened them itself, and so does a deputy
+/// that uses them.
+fn sharable_fds(pid: Pid) -> io::Result<FdTable> {
+    static OWN_PROGRAM: OnceLock<Option<PathBuf>> = OnceLock::new();
+    let program = |name: &str| fs::read_link(format!("/proc/{name}/exe")).ok();
+    let own = OWN_PROGRAM.get_or_init(|| program("self"));
+    let is_service = own.is_some()
+        && program(&pid.to_string()) == *own
+        && procfs::comm(pid.0).is_ok_and(|it| it == "mos-software");
+    match is_service {
+        true => Ok(Vec::new()),
+        false => fd_table(pid),
+    }
 }
 
 fn mapped_files(pid: Pid) -> io::Result<Vec<Mapped>> {
@@ -141,4 +158,22 @@ pub(crate) fn with_memory_fd(is_wanted: impl Fn(MappedId) -> bool) -> io::Result
             .any(|it| name.starts_with(it))
             && tracked::file_of(pid.0, fd.0).is_ok_and(&is_wanted)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sys::process;
+
+    #[test]
+    fn the_fds_of_the_software_service_are_not_read() {
+        // In procfs, a thread stands for its process, but has a name of its own.
+        let count_as = |name: &str| {
+            let count = || sharable_fds(Pid(process::gettid())).unwrap().len();
+            let thread = std::thread::Builder::new().name(name.to_owned());
+            thread.spawn(count).unwrap().join().unwrap()
+        };
+        assert_eq!(count_as("mos-software"), 0);
+        assert!(count_as("mos-warden") > 0);
+    }
 }
