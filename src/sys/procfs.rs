@@ -116,13 +116,16 @@ pub(super) fn bad(what: &str) -> io::Error {
 /// `pid` as well where there is none.
 pub fn living(pid: i32) -> i32 {
     let lives = |tid: &i32| thread_stat(*tid).is_ok_and(|stat| !stat.exiting);
-    // A directory has two links, and one for each that is in it. To ask that takes a fifth of the time.
-    let is_alone = fs::metadata(format!("/proc/{pid}/task")).is_ok_and(|all| all.nlink() == 3);
-    if is_alone || lives(&pid) {
+    if has_one_thread(pid) || lives(&pid) {
         return pid;
     }
     let mut all = threads(pid).unwrap_or_default().into_iter();
     all.find(lives).unwrap_or(pid)
+}
+
+/// A directory has two links, and one for each that is in it. To ask that takes a fifth of the time.
+fn has_one_thread(pid: i32) -> bool {
+    fs::metadata(format!("/proc/{pid}/task")).is_ok_and(|all| all.nlink() == 3)
 }
 
 /// Of a thread alone: the times of all others need not be summed up.
@@ -322,14 +325,18 @@ pub fn processes() -> io::Result<Vec<i32>> {
 
 /// Children of a process: the kernel lists them by the thread that made them.
 pub fn children(pid: i32) -> io::Result<Vec<i32>> {
-    let mut found = Vec::new();
-    for tid in threads(pid)? {
-        // When a thread ends, another one of its process has its children.
-        let text = text(pid, &format!("task/{tid}/children")).unwrap_or_default();
-        let numbers = text.split_ascii_whitespace();
-        found.extend(numbers.filter_map(|word| word.parse::<i32>().ok()));
+    if has_one_thread(pid) {
+        return Ok(thread_children(pid, pid));
     }
-    Ok(found)
+    // When a thread ends, another one of its process has its children.
+    let threads = threads(pid)?.into_iter();
+    Ok(threads.flat_map(|tid| thread_children(pid, tid)).collect())
+}
+
+/// Orphans pass to the [`living`] thread of the process that adopts them.
+pub(crate) fn thread_children(pid: i32, tid: i32) -> Vec<i32> {
+    let text = text(pid, &format!("task/{tid}/children")).unwrap_or_default();
+    text.split_ascii_whitespace().flat_map(str::parse).collect()
 }
 
 /// The call in which a thread waits, and its arguments; `None`: it runs, or is in none.

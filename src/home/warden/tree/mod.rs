@@ -238,11 +238,7 @@ impl Tree {
         let Some(known) = self.unmarked.take_if(|_| !has_no_orphans) else {
             return Vec::new();
         };
-        let children = self
-            .sessions
-            .ancestors
-            .iter()
-            .flat_map(|it| children_of(*it));
+        let children = self.sessions.possible_orphans().into_iter();
         let is_marked = |pid| !sharers::is_of_other_user(pid) && mark::is_on(pid, self.job.id);
         let (marked, unmarked): (HashSet<_>, _) = children
             .filter(|it| !self.contains(*it))

@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt;
 
 use crate::home::interface::Settings;
 use crate::sys::ids::Pid;
+use crate::sys::procfs;
 
 /// The size of a session ID in the record.
 const SID_LEN: usize = 4;
@@ -61,6 +62,17 @@ impl Sessions {
         self.initial.clone()
     }
 
+    /// The children of the job's ancestors, as far as they may belong to the job. Only its parent can
+    /// have those on any thread, through `CLONE_PARENT`.
+    pub(super) fn possible_orphans(&self) -> Vec<Pid> {
+        let Some((parent, others)) = self.ancestors.split_first() else {
+            return Vec::new();
+        };
+        let adopted = |&Pid(pid): &Pid| procfs::thread_children(pid, procfs::living(pid));
+        let adopted = others.iter().flat_map(adopted).map(Pid);
+        super::children_of(*parent).chain(adopted).collect()
+    }
+
     pub fn write(&self) -> io::Result<()> {
         let count = self.by_sid.len() as i32;
         let words = std::iter::once(count).chain(self.by_sid.keys().map(|sid| sid.0));
@@ -81,6 +93,7 @@ mod tests {
     use std::os::unix::process::parent_id;
 
     use super::*;
+    use crate::sys::trial::{Crowd, count_reads};
     use crate::sys::unix;
 
     #[test]
@@ -106,6 +119,25 @@ mod tests {
             panic!("{:?}", next.by_sid.keys());
         };
         assert!(inherited.settings.locked);
+    }
+
+    #[test]
+    fn the_threads_of_a_grandparent_are_not_searched_for_orphans() {
+        const THREADS: usize = 50;
+        let (crowd, record) = (Crowd::start(), unix::memfd(c"sessions").unwrap());
+        let ancestors = vec![crowd.parent(), Pid(std::process::id() as i32)];
+        let sessions = Sessions::new(record, ancestors, &Settings::default()).unwrap();
+        let (end, mut found) = (std::sync::Barrier::new(THREADS + 1), Vec::new());
+        let reads = std::thread::scope(|scope| {
+            for _ in 0..THREADS {
+                scope.spawn(|| end.wait());
+            }
+            let reads = count_reads(|| found = sessions.possible_orphans());
+            end.wait();
+            reads
+        });
+        assert!(found.contains(&crowd.member()));
+        assert!(reads < THREADS, "{reads}");
     }
 
     #[test]
