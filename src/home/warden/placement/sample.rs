@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::home::habits::{A_CALL, Habits, Used, WHOLE, WORTHWHILE, name_of_children};
 use crate::home::warden::placement::scripts::Commands;
+use crate::home::warden::tree::children_of;
 use crate::sys::ids::Pid;
 use crate::sys::{procfs, tracked};
 use crate::wire::control::{Begins, Forecast};
@@ -55,6 +56,8 @@ pub struct Sample {
     latest: Used,
     /// The CPU seconds at which it becomes a candidate for placement.
     threshold: f64,
+    /// Its children when they were last read, and its CPU seconds at home before that.
+    children: Option<(Vec<Pid>, f64)>,
 }
 
 impl Sample {
@@ -87,6 +90,7 @@ impl Sample {
             at_exec,
             latest: at_exec,
             threshold: threshold.max(WORTHWHILE),
+            children: None,
         }
     }
 
@@ -155,6 +159,16 @@ impl Sample {
             self.commands.count(pid, &self.program, age);
         }
         true
+    }
+
+    /// Call after [`Sample::measure`]. A process that has not run has not forked, so its children are
+    /// read again only if one fails `is_running`.
+    pub(super) fn children(&mut self, pid: Pid, is_running: impl Fn(&Pid) -> bool) -> Vec<Pid> {
+        let seconds = self.latest.seconds;
+        self.children
+            .take_if(|(all, at)| *at != seconds || !all.iter().all(is_running));
+        let read = || (children_of(pid).collect(), seconds);
+        self.children.get_or_insert_with(read).0.clone()
     }
 
     /// The kernel counts only reads and writes. Other syscalls are estimated from system time.

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use crate::home::habits::{Habits, Prospect, WORTHWHILE};
 use crate::home::warden::placement::sample::Sample;
 use crate::home::warden::placement::trials::Trials;
-use crate::home::warden::tree::children_of;
 use crate::sys::ids::Pid;
 use crate::sys::{procfs, tracked};
 use crate::wire::control::Begins;
@@ -173,7 +172,7 @@ impl State {
 
     /// Finds children that have not executed a program.
     fn find_children(&mut self, pid: Pid, sample: &mut Sample, now: Instant) {
-        let children = Vec::from_iter(children_of(pid));
+        let children = sample.children(pid, |it| self.running.contains_key(it));
         let interval = MIN_INTERVAL * (1 + children.len() as u32 / CHILDREN_PER_STEP);
         sample.has_children = !children.is_empty();
         if sample.has_children {
@@ -210,5 +209,47 @@ impl State {
         if sample.forked_at.is_some_and(|at| now < at + FORK_WINDOW) {
             sample.next_at = sample.next_at.min(now + interval);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sys::spawn::fresh;
+    use crate::sys::trial::{Crowd, count_reads};
+
+    #[test]
+    fn the_children_of_an_idle_process_are_read_again_only_if_one_has_exited() {
+        let (crowd, mut state, now) = (Crowd::start(), State::default(), Instant::now());
+        let (parent, member) = (crowd.parent(), crowd.member());
+        let mut sample = Sample::on_exec(b"/bin/a".to_vec(), None, None);
+        let mut reads = |state: &mut State| {
+            count_reads(|| state.find_children(parent, &mut sample, now)) - count_reads(|| ())
+        };
+        assert!(reads(&mut state) > 0);
+        assert_eq!(state.running.len(), Crowd::SIZE);
+        assert_eq!(reads(&mut state), 0);
+        state.running.remove(&member);
+        assert!(reads(&mut state) > 0);
+    }
+
+    #[test]
+    fn a_new_child_is_found_once_its_parent_has_run() {
+        let (pid, mut state) = (Pid(std::process::id() as i32), State::default());
+        let mut sample = Sample::on_exec(b"/bin/a".to_vec(), None, None);
+        let mut find = |state: &mut State| {
+            sample.measure(pid, Instant::now(), false);
+            state.find_children(pid, &mut sample, Instant::now());
+        };
+        find(&mut state);
+        let mut child = fresh("sleep").arg("1000").spawn().unwrap();
+        // The list can omit a child while other tests reap theirs.
+        let until = Instant::now() + Duration::from_secs(30);
+        while !state.running.contains_key(&Pid(child.id() as i32)) && Instant::now() < until {
+            find(&mut state);
+        }
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert!(state.running.contains_key(&Pid(child.id() as i32)));
     }
 }
