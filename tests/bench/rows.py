@@ -81,9 +81,12 @@ def speed(options, link, job, tasks):
         progress(side)
         before = sent_mb() + received_mb()
         output, row[side], remote, overhead = timed(cluster, command)
+        outputs.append(output)
+        if job == "commands":
+            # Most of them end between two samples of the remote CPU time.
+            return
         if side == "mos later" and remote:
             row["MB"], row["home ms"] = (sent_mb() + received_mb() - before) / remote, 1000 * overhead / remote
-        outputs.append(output)
         if side != "home alone":
             row[f"% remote, {side}"] = 100 * remote / row[side]
 
@@ -380,7 +383,7 @@ def data(options, link, kind):
 
 def free(options, link, kind):
     """MB/s of the data rows' tasks, repeated for 7 s, when mos places a worker for each of three CPUs itself.
-    Home alone has two workers. Emulated: the server's two CPUs are one real one."""
+    Start-up is not counted, and home alone has two workers. Emulated: the server's two CPUs are one real one."""
     emulate_home_load()
     cluster, row, outputs = Cluster(link, cpus=2), {}, []
     for side, prefix in [("home alone", ""), ("mos", f"{options.mosrun} --workers")][:: options.direction]:

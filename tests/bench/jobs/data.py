@@ -107,6 +107,18 @@ def report(*values):
     sys.stdin.readline()
 
 
+def own_pid(_):
+    time.sleep(0.1)
+    return os.getpid()
+
+
+def await_workers(pool):
+    """A pool starts its tasks while some workers are still migrating."""
+    pids = set()
+    while len(pids) < WORKERS:
+        pids.update(pool.map(own_pid, range(WORKERS), 1))
+
+
 def main(directory):
     Image.preinit()
     floats(0, 0)
@@ -117,6 +129,8 @@ def main(directory):
         client.run(lambda: (Image.preinit(), floats(0, 0)))
     else:
         pool = multiprocessing.get_context("fork").Pool(WORKERS)
+        if SIDE == "free":
+            await_workers(pool)
     tasks = [
         (make_input(it, directory / f"in{it}"), directory / f"out{it}")
         for it in range(max(TASKS[KIND], MIN_TASKS))
