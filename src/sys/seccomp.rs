@@ -214,6 +214,13 @@ pub fn can_wait_killable() -> bool {
     *SUPPORTED.get_or_init(|| accepts(INSTALL_FLAGS))
 }
 
+/// Whether a caller always gets the reply to a received notification. Before Linux 6.18, a signal that
+/// coincides with the reply can restart the syscall instead, even with [`can_wait_killable`].
+pub(crate) fn keeps_replies() -> bool {
+    static IS_FIXED: OnceLock<bool> = OnceLock::new();
+    *IS_FIXED.get_or_init(|| can_wait_killable() && abilities::is_at_least(6, 18))
+}
+
 /// The kernel validates the flags before it reads the program.
 fn accepts(flags: u64) -> bool {
     // SAFETY: the kernel reads the program from a null pointer, and fails.

@@ -1,7 +1,7 @@
 //! Kernels without `SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV`.
 
-use crate::support::check_all;
 use crate::support::fixtures::old_kernel::{compare, playground};
+use crate::support::{check_all, source};
 
 const OPTIONS: &[&str] = &["-n", "3", "--no-balance"];
 
@@ -32,6 +32,25 @@ fn programs_start_remotely_from_the_queue_and_as_batch_jobs() {
         prints 2 mosbatch -2 sh -c 'echo ${MOSIX_ROOT##*-}'
         "#,
     );
+}
+
+#[test]
+fn effects_of_threads_happen_once_despite_losses() {
+    let text = r#"
+        export FREEZE_DIR=$PWD XDG_CACHE_HOME=$PWD/cache
+        gcc -pthread -o threads $program || fail gcc
+        exceeds() { [ $(stat -c %s effects) -gt $1 ]; }
+        works_on() { until_ok at_node $p $1; until_ok exceeds $(($(stat -c %s effects) + 16)); }
+        mosrun --survive -l ./threads >out 2>&1 & p=$!
+        until_ok test -s effects
+        for round in 1 2; do
+            move $p 2; works_on 2
+            kill -9 $(pgrep -f '^mos-host' -P $(pgrep -d, -P $PPID)); works_on 3
+        done
+        touch stop; wait $p; [ "$(cat out)" = ok ] || fail "$(cat out)"
+        "#;
+    let program = source("recovery/effects.c");
+    playground(OPTIONS, &format!("program={program:?}{text}"));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! What recovery points cost, and that ordinary processes keep or regain their protection.
 
 use crate::support::scripts::{faulty, playground, with_all};
-use crate::support::{Scratch, source};
+use crate::support::{Scratch, require, source};
 
 /// `start CASE OPTION...` runs `keep.py` and migrates it. `survives` kills its node, and checks the result.
 const PRELUDE: &str = r#"
@@ -47,6 +47,32 @@ fn a_compiler_restarts_instead_of_saving_its_heap() {
         start compiler --workers -L -h; until_ok has_closed
         [ $(journal_kb) -lt 2000 ] || fail "its journal has $(journal_kb) kB"
         survives; seq 5 | cmp - output || fail "$(cat output)"
+        "#;
+    playground(2, &script(text));
+}
+
+/// Once the deputy polls, its guest waits either in a notification or in a ptrace stop.
+#[test]
+fn a_syscall_without_a_point_is_intercepted_as_without_protection() {
+    if !mos::sys::abilities::is_at_least(6, 18) {
+        return require::report("Linux 6.18");
+    }
+    let text = r#"
+        mkfifo input; exec 7<>input
+        is_polling() { grep -E '^(23|270) ' /proc/$p/syscall; }
+        start() {
+            mosrun "$@" -L -h perl -e '$_ = ""; select $_, undef, undef, undef; print "ok"' <input >out 2>errors & p=$!
+            until_ok is_polling; move $p 2; until_ok is_polling
+            guest=$(mos at 2 mosps -V | awk -v p=$p '$4 == p { print $1 }'); [ -n "$guest" ] || fail "no guest"
+            stops=$(grep -c 'tracing stop' /proc/$guest/status)
+        }
+        end() { echo >&7; ends_well; read <&7; }
+        start --workers --no-survive; unprotected=$stops; end
+        for case in --workers --survive; do
+            start $case; is_protected || fail "$case: $(mosps -w)"
+            [ $stops = $unprotected ] || fail "$case: the guest is in a ptrace stop"
+            node_dies; until_ok has_left; end
+        done
         "#;
     playground(2, &script(text));
 }

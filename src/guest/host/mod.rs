@@ -9,6 +9,7 @@
 
 pub mod filter;
 mod inbox;
+mod notified;
 mod router;
 mod traced;
 

@@ -3,6 +3,8 @@
 //! The threads of running guests read the listener themselves and pass on what is for another
 //! guest. If many guests run, a router thread reads it instead.
 
+mod callers;
+
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -12,11 +14,12 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use self::callers::Caller;
 use crate::guest::host::inbox::Inbox;
-use crate::guest::host::{Origin, Syscall, ignore_esrch, lock, traced};
+use crate::guest::host::{Origin, Syscall, lock, traced};
 use crate::image::restore::sandbox::Numbers;
 use crate::sys::abi::ENOSYS;
-use crate::sys::ids::{Fd, Pid};
+use crate::sys::ids::Pid;
 use crate::sys::inject::{Injector, Notified};
 use crate::sys::poll::{self, Interest, Source};
 use crate::sys::ptrace;
@@ -63,6 +66,7 @@ pub struct Host {
 struct Registry {
     children: SignalFd,
     inboxes: HashMap<Pid, Arc<Inbox>>,
+    callers: HashMap<Pid, Caller>,
     guests: usize,
     running: usize,
     /// Wakes the router thread.
@@ -131,6 +135,7 @@ impl Host {
             registry: Mutex::new(Registry {
                 children,
                 inboxes: HashMap::new(),
+                callers: HashMap::new(),
                 guests: 0,
                 running: 0,
                 router: None,
@@ -172,15 +177,19 @@ impl Host {
     }
 
     pub fn remove_thread(&self, tid: Pid) {
-        lock(&self.registry).inboxes.remove(&tid);
+        let mut registry = lock(&self.registry);
+        registry.inboxes.remove(&tid);
+        registry.callers.remove(&tid);
     }
 
     pub fn remove_guest(&self, inbox: &Arc<Inbox>) {
         self.mark_blocked(inbox);
         let mut registry = lock(&self.registry);
-        registry
-            .inboxes
-            .retain(|_, other| !Arc::ptr_eq(other, inbox));
+        let Registry {
+            inboxes, callers, ..
+        } = &mut *registry;
+        inboxes.retain(|_, other| !Arc::ptr_eq(other, inbox));
+        callers.retain(|tid, _| inboxes.contains_key(tid));
         registry.guests -= usize::from(inbox.set_registered(false));
         if registry.guests == 0 {
             self.emptied.notify_all();
@@ -283,11 +292,7 @@ impl Host {
         let Some(notification) = received else {
             return Ok(true);
         };
-        let inbox = lock(&self.registry)
-            .inboxes
-            .get(&Pid(notification.pid))
-            .cloned();
-        let Some(inbox) = inbox else {
+        let Some(inbox) = self.register(&notification) else {
             let unknown = Response::Error(ENOSYS);
             return self.listener.send(notification.id, unknown).map(|_| true);
         };
@@ -296,6 +301,16 @@ impl Host {
             inbox.wake();
         }
         Ok(true)
+    }
+
+    /// Returns the inbox of the caller.
+    fn register(&self, notification: &Notification) -> Option<Arc<Inbox>> {
+        let (tid, mut registry) = (Pid(notification.pid), lock(&self.registry));
+        let inbox = Arc::clone(registry.inboxes.get(&tid)?);
+        if self.takes_points && !traced::is_enabled(true) {
+            (registry.callers).insert(tid, Caller::Notified(notification.id));
+        }
+        Some(inbox)
     }
 
     fn children_changed(&self, own: Option<&Inbox>) {
@@ -444,38 +459,6 @@ impl Host {
     pub fn minimal_elf(&self) -> Option<BorrowedFd<'_>> {
         self.minimal_elf.as_ref().map(|file| file.as_fd())
     }
-
-    /// Completes a syscall. A caller that has died is ignored.
-    pub fn respond(&self, call: &Syscall, response: Response) -> io::Result<()> {
-        match call.is_traced() {
-            true => ignore_esrch(traced::respond(call.tid(), response)),
-            false => self.listener.send(call.id(), response).map(drop),
-        }
-    }
-
-    pub fn is_awaited(&self, call: &Syscall) -> io::Result<bool> {
-        match call.is_traced() {
-            true => Ok(ptrace::SeccompStop::of(call.tid().0).is_ok()),
-            false => self.listener.is_awaited(call.id()),
-        }
-    }
-
-    /// Installs `file` in the caller as `at`, or under a free fd. `gadget` is the address of a
-    /// `syscall` instruction.
-    pub fn add_fd(
-        &self,
-        (inbox, gadget): (&Inbox, u64),
-        call: &Syscall,
-        file: BorrowedFd<'_>,
-        at: Option<Fd>,
-    ) -> io::Result<Fd> {
-        let at = at.map(|fd| fd.0 as u32);
-        let add = |id| self.listener.add_fd(id, file, at, false, false);
-        if !call.is_traced() {
-            return add(call.id()).map(Fd);
-        }
-        traced::with_notification(call.tid(), gadget, &GuestListener(self, inbox), &add).map(Fd)
-    }
 }
 
 #[cfg(test)]
@@ -494,6 +477,7 @@ mod tests {
         let mut registry = Registry {
             children: SignalFd::new(&[libc::SIGCHLD]).unwrap(),
             inboxes: HashMap::from([(Pid(pid), other.clone())]),
+            callers: HashMap::new(),
             guests: 2,
             running: 0,
             router: None,

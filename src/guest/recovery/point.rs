@@ -331,7 +331,7 @@ fn capture(task: &Task, mm: &Memory, cpu: &CpuAccount) -> io::Result<Meta> {
     let threads = task
         .threads()
         .iter()
-        .map(|it| it.snapshot(program.stub, &vmas));
+        .map(|it| it.snapshot(task.host(), program.stub, &vmas));
     program.threads = threads.collect::<io::Result<_>>()?;
     // The C library knows the exact break, and the kernel needs only its page.
     let heap = vmas.iter().rfind(|vma| vma.kind == Kind::Heap);

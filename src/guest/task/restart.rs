@@ -122,11 +122,20 @@ impl Restart {
         }
     }
 
-    fn corrected_code(&self, nr: u64, code: i64, regs: &Regs) -> i64 {
+    /// Whether a stop has cancelled the thread's notification before the host received it.
+    pub(super) fn is_cancelled(&self, regs: &Regs) -> bool {
+        matches!(regs.interrupted(), Interrupted::Repeat { nr } if self.is_unheard(nr, regs.rax as i64, regs))
+    }
+
+    fn is_unheard(&self, nr: u64, code: i64, regs: &Regs) -> bool {
         // No other syscall blocks in the guest's kernel.
         let may_wait = futex::operation(nr, &regs.args()) == Some(Operation::Wait)
             && !(nr == SYS_FUTEX && syscall::is_timed_futex(&regs.args()));
-        match code == -ERESTARTSYS && !self.was_blocked && !may_wait {
+        code == -ERESTARTSYS && !self.was_blocked && !may_wait
+    }
+
+    fn corrected_code(&self, nr: u64, code: i64, regs: &Regs) -> i64 {
+        match self.is_unheard(nr, code, regs) {
             true => match self.rewound(&regs.repeating(nr)) {
                 Some((_, earlier)) => without_restart_block(earlier),
                 None => unheard_code(nr, &regs.args()),
@@ -396,6 +405,18 @@ mod tests {
         assert_eq!(restart.rewound(&regs), Some((nr, code)));
         regs.rdi = 1;
         assert_eq!(restart.rewound(&regs), None);
+    }
+
+    #[test]
+    fn only_a_syscall_that_has_not_waited_counts_as_cancelled() {
+        let (mut restart, mut regs) = (Restart::default(), Regs::default());
+        (regs.rax, regs.orig_rax) = (-ERESTARTSYS as u64, abi::SYS_READ);
+        assert!(restart.is_cancelled(&regs));
+        assert!(!restart.is_cancelled(&regs.restarted()));
+        restart.was_blocked = true;
+        assert!(!restart.is_cancelled(&regs));
+        (restart.was_blocked, regs.orig_rax) = (false, SYS_FUTEX);
+        assert!(!restart.is_cancelled(&regs), "it waits in the guest");
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! Reads the state of threads that continue afterwards. Unlike a migration, this interrupts no
-//! forwarded syscall, so it requires that syscalls are intercepted with ptrace stops.
+//! forwarded syscall: its thread stays in a ptrace stop until the host responds.
 
 use std::io;
 use std::time::{Duration, Instant};
 
-use crate::guest::host::Syscall;
+use crate::guest::host::{Host, Syscall};
 use crate::guest::task::{Current, Phase, Task, Thread, ThreadIndex, Wait};
 use crate::image::{self, Area, capture};
 use crate::migrate::tracee;
@@ -24,21 +24,10 @@ impl Task {
     /// Stops all threads. The event loop sees these stops later and resumes them, except for those
     /// added to `held`, which the caller must resume.
     pub(crate) fn pause(&mut self, held: &mut Vec<ThreadIndex>) -> io::Result<()> {
-        let is_running = |thread: &&Thread| tracee::regs(thread.tid().0).is_err();
-        self.threads
-            .iter()
-            .filter(is_running)
-            .try_for_each(Thread::interrupt)?;
+        self.stop_all()?;
         for (index, thread) in self.threads.iter_mut().enumerate() {
-            let tid = thread.tid().0;
-            while tracee::regs(tid).is_err() {
-                if procfs::thread_stat(tid)?.state == b'Z' {
-                    return Err(gone());
-                }
-                std::thread::sleep(POLL_INTERVAL);
-            }
-            let vmas = &self.image.program.areas;
-            if thread.is_in_seccomp_stop()? || !capture::is_in_vdso(tid, vmas)? {
+            let (tid, vmas) = (thread.tid().0, &self.image.program.areas);
+            if thread.is_intercepted(&self.host)? || !capture::is_in_vdso(tid, vmas)? {
                 continue;
             }
             if !thread.in_ptrace_stop {
@@ -52,12 +41,39 @@ impl Task {
         }
         Ok(())
     }
+
+    fn stop_all(&self) -> io::Result<()> {
+        let is_running = |thread: &&Thread| tracee::regs(thread.tid().0).is_err();
+        let running = Vec::from_iter(self.threads.iter().filter(is_running));
+        if running.len() > 1 {
+            // An interrupt cancels a notification that has not been received, so frequent points could
+            // starve its thread.
+            self.host.receive_all(&self.inbox)?;
+            self.inbox.wake();
+        }
+        running.iter().try_for_each(|thread| thread.interrupt())?;
+        for thread in running {
+            // Another thread of the host may receive the notification at any time.
+            loop {
+                self.host.stop_caller(self.pid, thread.tid())?;
+                if !is_running(&thread) {
+                    break;
+                }
+                if procfs::thread_stat(thread.tid().0)?.state == b'Z' {
+                    return Err(gone());
+                }
+                std::thread::sleep(POLL_INTERVAL);
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Current<'_> {
     /// Call before the guest's kernel executes a `sigaltstack`.
     pub(crate) fn track_altstack(&mut self, call: &Syscall) -> io::Result<()> {
         let (start, _, size) = self.thread().altstack;
+        self.host.stop_caller(self.pid, call.tid())?;
         let is_in_use = tracee::regs(call.tid().0)?.rsp.wrapping_sub(start) < size;
         if !is_in_use && let Ok(new) = self.memory().read_vec(call.args[0], 24) {
             let (flags, size) = (word32(&new, 8) as i32, word64(&new, 16));
@@ -75,18 +91,27 @@ impl Current<'_> {
 }
 
 impl Thread {
-    fn is_in_seccomp_stop(&self) -> io::Result<bool> {
+    /// Whether the stopped thread waits for the host to respond to a syscall.
+    fn is_intercepted(&self, host: &Host) -> io::Result<bool> {
+        if host.has_stopped_caller(self.tid()) {
+            return Ok(true);
+        }
         let code = word32(&tracee::siginfo(self.tid().0)?, abi::SI_CODE) as i32;
         Ok(code == abi::SIGTRAP | EVENT_SECCOMP << 8)
     }
 
     /// The image of a paused thread. It repeats any syscall that it is in.
-    pub(crate) fn snapshot(&self, stub: u64, vmas: &[Area]) -> io::Result<image::Thread> {
+    pub(crate) fn snapshot(
+        &self,
+        host: &Host,
+        stub: u64,
+        vmas: &[Area],
+    ) -> io::Result<image::Thread> {
         let emulated_rseq = self.cpu_number.capture(self.tid())?;
         let mut regs = tracee::regs(self.tid().0)?;
         regs.r10 = self.replaced_timeout.unwrap_or(regs.r10);
-        if self.is_in_seccomp_stop()? {
-            // Once the stop has been reported, the number is in the upper half.
+        if self.is_intercepted(host)? || self.restart.is_cancelled(&regs) {
+            // Once a seccomp stop has been reported, the number is in the upper half.
             if regs.orig_rax as u32 == u32::MAX {
                 regs.orig_rax >>= 32;
             }
