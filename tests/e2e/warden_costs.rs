@@ -45,6 +45,26 @@ END
     );
 }
 
+/// Each sleep ends the validity of the manifest.
+#[test]
+fn imports_do_not_repeat_the_search_for_locks() {
+    with_request_log(
+        r#"
+        cat >job.py <<'END'
+import os, time
+os.open("/proc/self/migrate", os.O_WRONLY | os.O_CREAT, 2)
+os.mkdir("effect")
+for _ in range(100):
+    time.sleep(0.001)
+    open(os.__file__, "rb").close()
+assert os.open("/proc/self/whereami", os.O_CREAT) == 2
+END
+        mosrun -L --no-survive $(python) -S job.py || fail "status $?"
+        [ $(asked IsUnlocked) -le 2 ] || fail "$(asked IsUnlocked) searches"
+        "#,
+    );
+}
+
 /// The warden reads the children of only one thread of such an ancestor.
 #[test]
 fn an_orphan_is_found_below_a_subreaper_with_threads() {

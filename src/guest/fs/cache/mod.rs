@@ -167,6 +167,7 @@ impl FileCache {
         }
         if call.nr == abi::SYS_FCNTL && abi::LOCK_COMMANDS.contains(&(call.args[1] as i32)) {
             self.ahead.on_lock();
+            self.software.on_lock();
             self.uses_locks = true;
         }
         self.uses_locks |= call.nr == abi::SYS_FLOCK;

@@ -45,6 +45,8 @@ pub struct Software {
     generation: u64,
     /// The version at the last lookup of software.
     last_lookup: Option<Version>,
+    /// The warden has found no record lock, and the process has taken none since.
+    is_unlocked: bool,
 }
 
 pub enum Served {
@@ -89,6 +91,10 @@ impl Software {
             shared: Arc::clone(&self.shared),
             ..Software::default()
         }
+    }
+
+    pub fn on_lock(&mut self) {
+        self.is_unlocked = false;
     }
 
     /// Serves a lookup or an open.
@@ -194,7 +200,7 @@ impl Software {
         let Some(mut session) = shared.session.take() else {
             return Ok(());
         };
-        match Validity::obtain(current, &mut session, wanted)? {
+        match Validity::obtain(current, &mut session, wanted, &mut self.is_unlocked)? {
             Ok(validity) => (self.validity, shared.session) = (Some(validity), Some(session)),
             Err(error) => shared.on_failure(&error),
         }

@@ -38,6 +38,7 @@ impl Validity {
         current: &mut Current,
         session: &mut Session,
         wanted: &[u8],
+        is_unlocked: &mut bool,
     ) -> io::Result<io::Result<Validity>> {
         // The service must see them.
         current.deputy().finish_writes()?;
@@ -51,17 +52,20 @@ impl Validity {
             (Kind::Stat, probe),
         ]
         .map(|(kind, path)| Query::new(kind, CWD, path).ask(&mut fetch));
+        let unlocked = (current.may_batch_opens() && !*is_unlocked)
+            .then(|| ask_if_unlocked(&mut fetch.script));
         let opens = current.may_batch_opens().then(|| ask_free_fds(&mut fetch));
         let fetched = fetch.run(current.deputy(), None)?;
         let (version, mut free_fds) = (current.version(), FreeFds::default());
         let updated = session.receive_update(current);
         let expires = *updated.as_ref().unwrap_or(&Instant::now()) + LIFETIME;
         current.deputy().hold_deferred(expires + HOLD);
-        if let Some((unlocked, opens)) = opens {
+        *is_unlocked |= unlocked.is_some_and(|it| fetched.value(it) == Some(1));
+        if let Some(opens) = opens {
             for fd in opens.into_iter().filter_map(|it| fetched.fd(it)) {
                 let deputy = current.deputy();
                 deputy.call_later(abi::SYS_CLOSE, padded([fd.arg()]))?;
-                if fetched.value(unlocked) == Some(1) {
+                if *is_unlocked {
                     free_fds.on_allocated(fd);
                 }
             }
@@ -106,11 +110,9 @@ impl Validity {
     }
 }
 
-/// Asks the warden about locks, and opens the lowest free fds.
-fn ask_free_fds(fetch: &mut Fetch) -> (Step, [Step; FREE_FDS]) {
+/// Opens the lowest free fds.
+fn ask_free_fds(fetch: &mut Fetch) -> [Step; FREE_FDS] {
     let script = &mut fetch.script;
-    let unlocked = ask_if_unlocked(script);
     let args = [script.input(b"/"), Arg::Word(abi::O_PATH | PAST_WARDEN)];
-    let opens = std::array::from_fn(|_| script.open(abi::SYS_OPEN, &args));
-    (unlocked, opens)
+    std::array::from_fn(|_| script.open(abi::SYS_OPEN, &args))
 }
