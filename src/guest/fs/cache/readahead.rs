@@ -108,6 +108,12 @@ impl Contents {
         if len < read.len {
             return Ok(false);
         }
+        let old = std::mem::take(&mut self.window);
+        if old.origin == Origin::Readahead && !old.data.is_empty() {
+            let unread = old.rest(old.used.end).map_or(0, <[u8]>::len);
+            (self.readahead).on_replaced((old.data.len() - old.skip) as u64, unread as u64);
+        }
+        cx.current.deputy().reuse(old.data);
         self.open = None;
         let mut fetch = cx.cache.begin(cx.current);
         let (script, fd) = (&mut fetch.script, Arg::Word(cx.fd.arg()));
@@ -136,14 +142,11 @@ impl Contents {
         };
         let (start, count) = (read.offset.unwrap_or(offset), data.len() as u64);
         let window = &mut self.window;
-        if window.origin == Origin::Readahead && !window.data.is_empty() {
-            let unread = window.rest(window.used.end).map_or(0, <[u8]>::len);
-            (self.readahead).on_replaced(window.data.len() as u64, unread as u64);
-        }
         window.restart(Origin::Readahead, start);
-        data.clone_into(&mut window.data);
+        // The data ends the reply.
+        window.data = fetched.results.into_buffer();
+        window.skip = window.data.len() - count as usize;
         window.reaches_end = count < len && start + count == stat.size;
-        cx.current.deputy().reuse(fetched.results.into_buffer());
         self.sent += count;
         self.readahead.on_request();
         // The status is older than the data, so the program does not get it.

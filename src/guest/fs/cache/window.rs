@@ -31,8 +31,9 @@ pub(super) enum FirstRead {
 #[derive(Default)]
 pub(super) struct Window {
     pub origin: Origin,
-    /// The file offset of `data`.
+    /// The file offset of the byte at `skip` in `data`, which may be a whole reply.
     pub start: u64,
+    pub skip: usize,
     pub data: Vec<u8>,
     pub reaches_end: bool,
     /// The file offsets from the first read to the end of the last.
@@ -56,7 +57,7 @@ impl Window {
     pub fn rest(&self, offset: u64) -> Option<&[u8]> {
         // The dynamic loader rereads headers, which do not change.
         let may_reread = self.origin == Origin::Open && self.data.starts_with(b"\x7fELF");
-        let index = offset.checked_sub(self.start)? as usize;
+        let index = offset.checked_sub(self.start)? as usize + self.skip;
         (offset >= self.used.end || may_reread).then(|| self.data.get(index..))?
     }
 
@@ -109,11 +110,11 @@ mod tests {
     #[test]
     fn only_whole_and_forward_reads_hit() {
         let mut window = Window {
-            data: vec![0; 250],
+            data: vec![0; 266],
             ..Window::default()
         };
         window.restart(Origin::Readahead, 1000);
-        window.used.end = 1100;
+        (window.skip, window.used.end) = (16, 1100);
         let counts =
             |window: &Window| [900, 1099, 1150, 1200, 1250, 1251].map(|at| window.count(at, 100));
         assert_eq!(counts(&window), [None, None, Some(100), None, None, None]);
