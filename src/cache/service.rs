@@ -118,6 +118,15 @@ impl Service {
         self.reply()
     }
 
+    /// Caches a sealed file that this node has made.
+    pub(crate) fn insert(&mut self, content: Content, file: &File) {
+        let request = Request::Insert {
+            content,
+            is_downloaded: false,
+        };
+        self.send(&request, Some(file));
+    }
+
     /// Call whenever claimed work has made progress.
     pub(crate) fn renew(&mut self) {
         if self.renewed.elapsed() >= KEEPALIVE {

@@ -93,12 +93,6 @@ fn create(service: &mut Service, name: HomeFile, snapshot: &impl Snapshot) -> io
         len: copy.size(),
         digest: hasher.finalize().into(),
     };
-    service.send(
-        &Request::Insert {
-            content,
-            is_downloaded: false,
-        },
-        Some(&file),
-    );
+    service.insert(content, &file);
     Ok(copy)
 }

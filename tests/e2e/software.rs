@@ -72,8 +72,21 @@ fn unopened_files_stay_at_home_without_access_times() {
 }
 
 #[test]
-fn the_selection_follows_imports_and_not_access_times() {
+fn a_module_brings_its_piece_whatever_the_access_times() {
     compare("selected");
+}
+
+#[test]
+fn a_later_job_gets_the_same_pieces_at_once() {
+    let script = r#"
+        mkdir job; cd job
+        for step in 1 37; do STEP=$step mosrun python3 $program ordered 2 >../out$step || fail "step $step"; done
+        { read first; read packs; } <../out1
+        { read later; read now; } <../out37
+        [ "$now" = "$packs" ] || fail "the server had $packs, and now has $now"
+        [ $first -ge 4 -a $later -le 2 ] || fail "$first misses, and then $later"
+    "#;
+    run(isolated(MOS), &format!("program='{PROGRAM}'{script}"));
 }
 
 #[test]

@@ -43,6 +43,17 @@ pub(super) fn holds_packages(directory: &Path) -> bool {
     software::holds_packages(directory.as_os_str().as_bytes())
 }
 
+/// Whether fewer users may read a directory than its parent.
+pub(super) fn is_private_directory(path: &Path) -> bool {
+    let statuses = || {
+        Some((
+            path.symlink_metadata().ok()?,
+            path.parent()?.metadata().ok()?,
+        ))
+    };
+    statuses().is_none_or(|(own, parent)| is_private(&own, &parent))
+}
+
 /// Whether fewer users may read a file than its directory. Installers create no such files.
 pub(super) fn is_private(file: &Metadata, directory: &Metadata) -> bool {
     directory.mode() & !file.mode() & 0o044 != 0

@@ -15,8 +15,8 @@ use super::JOB_ENDED;
 use super::installed::is_installed;
 use super::packs::Packs;
 use super::registry::Registry;
-use super::selection::Selection;
-use super::survey::{self, Wanted};
+use super::selection::{Selection, Wanted};
+use super::survey::{Found, Survey};
 use super::view::View;
 use super::watches::Subscriber;
 use crate::cache::protocol::MAX_FILES;
@@ -178,18 +178,23 @@ impl Manifest {
         if self.registry.is_storage_blocked() {
             return;
         }
-        let found = survey::run(&mut self.registry, &mut self.selection, wanted, home);
+        let mut survey = Survey::new(&mut self.registry, home);
+        self.selection.add(&mut survey, wanted);
+        let all = survey.end();
+        let sum = |count: fn(&Found) -> usize| all.iter().map(count).sum::<usize>();
         log::debug!(
             "{}: {} entries, {} bytes, {} libraries",
             wanted.path.display(),
-            found.shared.entries.len() + found.others.entries.len(),
-            found.shared.size() + found.others.size(),
-            found.libraries.len()
+            sum(|it| it.shared.entries.len() + it.others.entries.len()),
+            sum(|it| it.size() as usize),
+            sum(|it| it.libraries.len())
         );
-        let (mut libraries, packs) = (found.libraries, &mut self.packs);
-        for (draft, is_shared) in [(found.shared, true), (found.others, false)] {
-            if !draft.entries.is_empty() {
-                packs.add(draft, is_shared, std::mem::take(&mut libraries), home);
+        for found in all {
+            let (mut libraries, packs) = (found.libraries, &mut self.packs);
+            for (draft, is_shared) in [(found.shared, true), (found.others, false)] {
+                if !draft.entries.is_empty() {
+                    packs.add(draft, is_shared, std::mem::take(&mut libraries), home);
+                }
             }
         }
     }

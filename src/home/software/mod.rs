@@ -4,11 +4,12 @@
 //! A warden connects for the first host that asks, and passes it each connection. The service has a
 //! thread for each job and host, and one that keeps the inotify queue short. It exits with its last job.
 
-mod imports;
+mod index;
 mod installed;
 mod job;
 mod packs;
 mod polling;
+mod recent;
 mod registry;
 mod selection;
 mod survey;

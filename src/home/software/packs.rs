@@ -71,6 +71,10 @@ impl Draft {
         self.hasher.count()
     }
 
+    pub(super) fn has_contents(&self) -> bool {
+        self.size() > MAGIC.len() as u64
+    }
+
     /// Keeps `data`, unless it can be read again from `origin`.
     pub(super) fn append(&mut self, data: Vec<u8>, origin: Option<Origin>) {
         self.hasher.update(&data);
@@ -211,7 +215,7 @@ impl Packs {
             (table, len),
             home,
         ));
-        let contents = (size > MAGIC.len() as u64).then(|| draft.hasher.finalize().into());
+        let contents = draft.has_contents().then(|| draft.hasher.finalize().into());
         files.extend(contents.map(|digest| PackFile {
             follows_table: is_shared,
             ..PackFile::of_parts(draft.parts, (digest, size), home)

@@ -6,7 +6,7 @@
 //! also polled.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
@@ -60,10 +60,11 @@ pub(super) struct Registry {
     mounts: File,
     /// The contents of `mounts` at the last check.
     mount_table: Vec<u8>,
-    entries: BTreeMap<PathBuf, Watched>,
+    /// By normalized path. Strings compare much faster than paths.
+    entries: BTreeMap<OsString, Watched>,
     paths: HashMap<Watch, Vec<PathBuf>>,
     /// How many entries each path has had, and when the last was made.
-    added: HashMap<PathBuf, (u32, Instant)>,
+    added: HashMap<OsString, (u32, Instant)>,
     /// The watches of files that have been opened or read since they were last checked.
     used: BTreeSet<Watch>,
     /// The files behind all [`ServiceFd`]s.
@@ -109,7 +110,7 @@ impl Registry {
     }
 
     pub(super) fn has(&self, path: &Path) -> bool {
-        self.entries.contains_key(path)
+        self.entries.contains_key(path.as_os_str())
     }
 
     pub(super) fn has_contents(&self, path: &Path) -> bool {
@@ -125,7 +126,7 @@ impl Registry {
     }
 
     fn state(&self, path: &Path) -> Option<&State> {
-        Some(&self.entries.get(path)?.state)
+        Some(&self.entries.get(path.as_os_str())?.state)
     }
 
     /// The `add` functions start to watch. What the caller reads afterwards holds until it is revoked.
@@ -154,7 +155,10 @@ impl Registry {
         let flags = WatchFlags::MODIFY | ON_ITSELF;
         let watch = self.watches.add(&own_path(opened), flags)?;
         let id = self.new_id(&path.join(".listing"))?;
-        let entry = self.entries.get_mut(path).filter(|it| it.watch == watch)?;
+        let entry = self
+            .entries
+            .get_mut(path.as_os_str())
+            .filter(|it| it.watch == watch)?;
         let old = std::mem::replace(&mut entry.state, State::Directory(Some((id, false))));
         if let State::Directory(Some((old, _))) = old {
             self.changes.push(Change::Revoked(old));
@@ -171,14 +175,14 @@ impl Registry {
         let watch = self.watches.add(via, on | ON_ITSELF)?;
         self.paths.entry(watch).or_default().push(path.to_owned());
         self.entries
-            .insert(path.to_owned(), Watched { id, watch, state });
+            .insert(path.into(), Watched { id, watch, state });
         Some(id)
     }
 
     /// A path that keeps changing gets a new entry ever more rarely.
     fn new_id(&mut self, path: &Path) -> Option<EntryId> {
         let now = Instant::now();
-        let (count, last) = self.added.entry(path.to_owned()).or_insert((0, now));
+        let (count, last) = self.added.entry(path.into()).or_insert((0, now));
         let delay = count.checked_sub(FREE_RENEWALS);
         let is_due = delay.is_none_or(|it| now >= *last + RENEWAL_DELAY * (1 << it.min(16)));
         (is_due && self.next_id < MAX_ENTRIES).then(|| {
@@ -198,13 +202,13 @@ impl Registry {
 
     /// Lets an added file's entry outlast opens for reading.
     pub(super) fn set_open(&mut self, path: &Path, file: Arc<File>, stat: Vec<u8>) {
-        if let Some(entry) = self.entries.get_mut(path) {
+        if let Some(entry) = self.entries.get_mut(path.as_os_str()) {
             entry.state = State::Open(file, stat);
         }
     }
 
     pub(super) fn set_sent(&mut self, path: &Path) {
-        if let Some(entry) = self.entries.get_mut(path) {
+        if let Some(entry) = self.entries.get_mut(path.as_os_str()) {
             entry.state = State::Sent;
         }
     }
@@ -225,8 +229,10 @@ impl Registry {
     }
 
     fn revoke_listing(&mut self, directory: &Path) {
-        if let Some(State::Directory(listing)) =
-            self.entries.get_mut(directory).map(|it| &mut it.state)
+        if let Some(State::Directory(listing)) = self
+            .entries
+            .get_mut(directory.as_os_str())
+            .map(|it| &mut it.state)
         {
             (self.changes).extend(listing.take().map(|(id, _)| Change::Revoked(id)));
         }
@@ -234,9 +240,16 @@ impl Registry {
 
     /// Revokes a path and everything below it.
     pub(super) fn revoke(&mut self, root: &Path) {
-        let later = self.entries.range(root.to_owned()..).map(|it| it.0);
-        for path in Vec::from_iter(later.take_while(|it| it.starts_with(root)).cloned()) {
-            let Some(Watched { id, watch, state }) = self.entries.remove(&path) else {
+        let below = root.join("").into_os_string();
+        let later = self.entries.range(below.clone()..).map(|it| it.0);
+        let inside = later.take_while(|it| it.as_bytes().starts_with(below.as_bytes()));
+        for path in Vec::from_iter(
+            [root]
+                .into_iter()
+                .chain(inside.map(Path::new))
+                .map(Path::to_owned),
+        ) {
+            let Some(Watched { id, watch, state }) = self.entries.remove(path.as_os_str()) else {
                 continue;
             };
             self.changes.push(Change::Revoked(id));
@@ -268,7 +281,7 @@ impl Registry {
         }
         let old = std::mem::replace(&mut self.mount_table, table);
         for point in filesystems::changed_mount_points(&old, &self.mount_table) {
-            self.revoke(&point);
+            self.revoke(&PathBuf::from_iter(point.components()));
         }
     }
 
@@ -322,7 +335,10 @@ impl Registry {
     }
 
     fn touch(&mut self, directory: &Path, name: &[u8]) {
-        let state = self.entries.get_mut(directory).map(|it| &mut it.state);
+        let state = self
+            .entries
+            .get_mut(directory.as_os_str())
+            .map(|it| &mut it.state);
         let Some(State::Directory(listing)) = state else {
             return;
         };

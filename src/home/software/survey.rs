@@ -1,7 +1,7 @@
-//! Makes the entries for a path, and for the installed files that are likely to be read with it.
+//! Makes the entries that one request adds to the manifest, and enforces which contents may leave home.
 
 use std::collections::HashMap;
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
 use std::net::Ipv4Addr;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use rustix::fs::{Access, access};
 
+use super::index::is_compiled;
 use super::installed::{holds_packages, is_installed, is_private};
 use super::packs::{Draft, Origin, PackFile};
 use super::registry::{Registry, has_no_writer};
-use super::selection::{Selection, is_compiled};
 use crate::cache::content::loadable_len;
-use crate::cache::software::{Entry, EntryId, EntryKind, Head, ServiceFd, is_software};
+use crate::cache::software::{Entry, EntryId, EntryKind, Head, ServiceFd};
 use crate::sys::abi::{PROT_EXEC, PROT_READ, PROT_WRITE};
 use crate::sys::file_status::{can_map, encode_stat, read_dirents};
 use crate::sys::filesystems::Filesystem;
@@ -26,47 +26,28 @@ use crate::sys::writers::{self, is_settled};
 
 const MAX_LINKS: usize = 40;
 const MAX_LISTING: usize = 512 << 10;
-const MAX_FILE: u64 = 2 << 20;
+pub(super) const MAX_FILE: u64 = 2 << 20;
 /// What is sent of a larger file or a library. The dynamic loader reads no more.
 const SHORT_HEAD: u64 = 2 << 10;
 /// A larger library is sent only when it is mapped.
 const MAX_LIBRARY: u64 = 8 << 20;
-/// The limits of one survey.
+/// A survey begins no further piece once its contents and libraries have this size.
+const MAX_BYTES: u64 = 128 << 20;
+/// The limit on the contents of a pack, whose files may have grown since they were indexed.
 const MAX_CONTENTS: u64 = 32 << 20;
-const MAX_LIBRARIES: u64 = 96 << 20;
 /// The survey's own reads must not fill the inotify queue.
 const FILES_PER_DRAIN: usize = 256;
 
-pub(super) struct Wanted {
-    pub path: PathBuf,
-    /// See [`crate::cache::software::OpenedFile`].
-    pub opened: Vec<(PathBuf, [u64; 5])>,
-}
-
 /// Whether a file's entry has its contents, and why they may leave home.
 #[derive(Clone, Copy)]
-enum Contents {
+pub(super) enum Contents {
     Omitted,
     Installed,
     /// The job has opened this version.
     Opened([u64; 5]),
 }
 
-impl Contents {
-    fn may_be_sent(self, path: &Path, file: &Metadata) -> bool {
-        match self {
-            Contents::Omitted => false,
-            Contents::Installed => (path.parent().and_then(|it| it.metadata().ok()))
-                .is_some_and(|directory| !is_private(file, &directory)),
-            Contents::Opened(version) => {
-                let (seconds, nanos) = (file.ctime() as u64, file.ctime_nsec() as u64);
-                version == [file.len(), file.dev(), file.ino(), seconds, nanos]
-            }
-        }
-    }
-}
-
-/// The new entries, and the libraries among them.
+/// The new entries for one pack of each sort, and the libraries among them.
 #[derive(Default)]
 pub(super) struct Found {
     /// The files on shared storage, which a host may be able to read itself.
@@ -75,69 +56,30 @@ pub(super) struct Found {
     pub libraries: Vec<PackFile>,
 }
 
+impl Found {
+    pub(super) fn size(&self) -> u64 {
+        self.shared.size() + self.others.size()
+    }
+}
+
 pub(super) struct Survey<'a> {
     registry: &'a mut Registry,
     home: Ipv4Addr,
     found: Found,
-    library_bytes: u64,
+    earlier: Vec<Found>,
+    bytes: u64,
     files: usize,
-    /// The results of [`is_installed`].
-    installed: HashMap<PathBuf, bool>,
+    /// The results of [`Survey::installed_status`].
+    installed: HashMap<OsString, Option<Metadata>>,
     /// The files on overlayfs, with their inode numbers.
     stacked: Vec<(PathBuf, u64)>,
 }
 
 /// Where the resolution of a path has ended.
-enum End {
+pub(super) enum End {
     /// In the directory itself, or in the one that lacks the next name.
     Directory(PathBuf),
     File(PathBuf),
-}
-
-pub(super) fn run(
-    registry: &mut Registry,
-    selection: &mut Selection,
-    wanted: &Wanted,
-    home: Ipv4Addr,
-) -> Found {
-    let mut survey = Survey {
-        registry,
-        home,
-        found: Found::default(),
-        library_bytes: 0,
-        files: 0,
-        installed: HashMap::new(),
-        stacked: Vec::new(),
-    };
-    for (path, version) in &wanted.opened {
-        if let Some(End::File(file)) = survey.resolve(path)
-            && !survey.registry.has_contents(&file)
-        {
-            survey.add_file(&file, Contents::Opened(*version));
-        }
-    }
-    match survey.resolve(&wanted.path) {
-        Some(End::Directory(directory)) => {
-            survey.add_listing(&directory);
-            if is_installed(&directory) {
-                selection.on_directory(&mut survey, &directory);
-            }
-        }
-        Some(End::File(file)) if is_software(wanted.path.as_os_str().as_bytes()) => {
-            let directory = file.parent().unwrap_or(&file);
-            survey.add_listing(directory);
-            if is_installed(directory) {
-                selection.on_file(&mut survey, &file);
-            } else {
-                survey.add_status(&file);
-                survey.add_compiled_sources(directory);
-            }
-        }
-        Some(End::File(_)) | None => {}
-    }
-    survey.revoke_mapped();
-    survey.registry.end_survey();
-    survey.found
 }
 
 /// Opens no link, and does not wait if a FIFO has just replaced the file.
@@ -151,48 +93,71 @@ fn open(path: &Path, flags: i32) -> Option<(File, Filesystem)> {
 }
 
 impl Survey<'_> {
+    pub(super) fn new(registry: &mut Registry, home: Ipv4Addr) -> Survey<'_> {
+        Survey {
+            registry,
+            home,
+            found: Found::default(),
+            earlier: Vec::new(),
+            bytes: 0,
+            files: 0,
+            installed: HashMap::new(),
+            stacked: Vec::new(),
+        }
+    }
+
+    /// Further contents go into a new pack. Returns false if the survey is too large for another piece.
+    pub(super) fn begin_pack(&mut self) -> bool {
+        if self.found.shared.has_contents() || self.found.others.has_contents() {
+            self.earlier.push(std::mem::take(&mut self.found));
+        }
+        self.bytes < MAX_BYTES
+    }
+
+    pub(super) fn end(mut self) -> Vec<Found> {
+        self.revoke_mapped();
+        self.registry.end_survey();
+        self.earlier.push(self.found);
+        self.earlier
+    }
+
     pub(super) fn has(&self, path: &Path) -> bool {
         self.registry.has(path)
     }
 
-    /// Adds the file at `path` if it is installed, and the listing of its directory. Returns whether
-    /// the manifest has the file.
-    pub(super) fn add_installed(&mut self, path: &Path, has_contents: bool) -> bool {
-        let Some(End::File(file)) = self.resolve(path) else {
-            return false;
-        };
-        let directory = file.parent().unwrap_or(&file);
-        let size = self.found.shared.size() + self.found.others.size();
-        if size > MAX_CONTENTS || !self.is_installed(directory) {
-            return false;
-        }
-        // Python opens bytecode without a search.
-        if file.extension().is_none_or(|it| it != "pyc") {
-            self.add_listing(directory);
-        }
-        if !has_contents {
-            self.add_status(&file);
-        } else if !self.registry.has_contents(&file) {
-            self.add_file(&file, Contents::Installed);
-        }
-        self.registry.has(&file)
+    pub(super) fn has_contents(&self, path: &Path) -> bool {
+        self.registry.has_contents(path)
     }
 
-    pub(super) fn add_installed_listing(&mut self, path: &Path) {
-        if let Some(End::Directory(directory)) = self.resolve(path)
-            && self.is_installed(&directory)
-        {
-            self.add_listing(&directory);
-        }
+    /// Adds `path` if it is that of a directory, and has no links.
+    pub(super) fn is_directory(&mut self, path: &Path) -> bool {
+        self.registry.has_directory(path)
+            || matches!(self.resolve(path), Some(End::Directory(it)) if it == path)
     }
 
-    fn is_installed(&mut self, directory: &Path) -> bool {
-        let known = self.installed.entry(directory.to_owned());
-        *known.or_insert_with(|| is_installed(directory))
+    /// The status of the directory that contains `file`, if that is installed.
+    fn installed_status(&mut self, file: &Path) -> Option<&Metadata> {
+        let directory = file.parent()?;
+        let status = || is_installed(directory).then(|| directory.metadata().ok())?;
+        let known = self.installed.entry(directory.as_os_str().to_owned());
+        known.or_insert_with(status).as_ref()
+    }
+
+    fn may_send(&mut self, path: &Path, file: &Metadata, contents: Contents) -> bool {
+        match contents {
+            Contents::Omitted => false,
+            Contents::Installed => self
+                .installed_status(path)
+                .is_some_and(|directory| !is_private(file, directory)),
+            Contents::Opened(version) => {
+                let (seconds, nanos) = (file.ctime() as u64, file.ctime_nsec() as u64);
+                version == [file.len(), file.dev(), file.ino(), seconds, nanos]
+            }
+        }
     }
 
     /// Adds each directory and link on the way.
-    fn resolve(&mut self, path: &Path) -> Option<End> {
+    pub(super) fn resolve(&mut self, path: &Path) -> Option<End> {
         if !path.is_absolute() {
             return None;
         }
@@ -271,7 +236,7 @@ impl Survey<'_> {
         self.finish((id, path, on), status.map(|it| (it, EntryKind::Directory)))
     }
 
-    fn add_listing(&mut self, path: &Path) -> Option<()> {
+    pub(super) fn add_listing(&mut self, path: &Path) -> Option<()> {
         if self.registry.has_listing(path) || !self.registry.has_directory(path) {
             return None;
         }
@@ -290,7 +255,7 @@ impl Survey<'_> {
         Some(())
     }
 
-    fn add_link(&mut self, path: &Path) -> Option<()> {
+    pub(super) fn add_link(&mut self, path: &Path) -> Option<()> {
         if self.registry.has(path) {
             return Some(());
         }
@@ -306,7 +271,7 @@ impl Survey<'_> {
     }
 
     /// Python needs only the status of a source file that has been compiled.
-    fn add_compiled_sources(&mut self, directory: &Path) {
+    pub(super) fn add_compiled_sources(&mut self, directory: &Path) {
         let is_local = open(directory, libc::O_DIRECTORY).is_some_and(|it| it.1.is_local());
         if !is_local || !is_compiled(directory) {
             return;
@@ -316,18 +281,19 @@ impl Survey<'_> {
             if entry.file_name().as_bytes().ends_with(b".py")
                 && entry.file_type().is_ok_and(|it| it.is_file())
             {
-                self.add_status(&entry.path());
+                self.add_file(&entry.path(), Contents::Omitted);
             }
         }
     }
 
-    fn add_status(&mut self, path: &Path) {
-        if !self.registry.has(path) {
-            self.add_file(path, Contents::Omitted);
+    /// Does nothing if the manifest has as much of the file. Its directory must have been added.
+    pub(super) fn add_file(&mut self, path: &Path, contents: Contents) -> Option<()> {
+        if match contents {
+            Contents::Omitted => self.has(path),
+            Contents::Installed | Contents::Opened(_) => self.has_contents(path),
+        } {
+            return None;
         }
-    }
-
-    fn add_file(&mut self, path: &Path, contents: Contents) -> Option<()> {
         self.files += 1;
         if self.files.is_multiple_of(FILES_PER_DRAIN) {
             self.registry.read_events();
@@ -335,7 +301,7 @@ impl Survey<'_> {
         let (file, on) = open(path, 0)?;
         // Another machine's change to a project's file must be seen at once, as in the file cache.
         if on.is_shared()
-            && !(self.is_installed(path.parent()?) && is_settled(&file.metadata().ok()?))
+            && !(self.installed_status(path).is_some() && is_settled(&file.metadata().ok()?))
         {
             return None;
         }
@@ -361,7 +327,7 @@ impl Survey<'_> {
         if on.is_local() && writers::is_stacked(&file).unwrap_or(true) {
             self.stacked.push((path.to_owned(), status.ino()));
         }
-        if !contents.may_be_sent(path, &status) {
+        if !self.may_send(path, &status, contents) {
             return Some((status, EntryKind::File(None)));
         }
         // Otherwise each read must update the access time.
@@ -391,12 +357,13 @@ impl Survey<'_> {
             true => size.min(SHORT_HEAD),
             false => size,
         };
-        if self.found.shared.size() + self.found.others.size() > MAX_CONTENTS {
+        if self.found.size() > MAX_CONTENTS {
             return None;
         }
         let mut data = vec![0; len as usize];
         file.read_exact_at(&mut data, 0).ok()?;
-        let is_installed = self.is_installed(path.parent()?);
+        self.bytes += len;
+        let is_installed = self.installed_status(path).is_some();
         let (fd, origin, draft) = match on.is_shared() {
             true => (
                 ServiceFd::NONE,
@@ -417,9 +384,8 @@ impl Survey<'_> {
         if let Some(bytes @ ..=MAX_LIBRARY) = loadable.filter(|_| is_mappable)
             && path.to_string_lossy().contains(".so")
             && !path.parent().is_some_and(holds_packages)
-            && self.library_bytes < MAX_LIBRARIES
         {
-            self.library_bytes += bytes;
+            self.bytes += bytes;
             let library = PackFile::library(path, file, origin, self.home);
             self.found.libraries.extend(library);
         }

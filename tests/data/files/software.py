@@ -12,6 +12,7 @@ import signal
 import subprocess
 import sys
 import time
+import zlib
 from pathlib import Path
 
 COUNT = 200
@@ -275,11 +276,15 @@ def imported():
     finish(start(work))
 
 
-def stored_markers():
-    """The markers in the memory of the server's cache, from which it also fills its disk."""
+def stored_files():
+    """The files in the memory of the server's cache, from which it also fills its disk."""
     pid = int(Path(os.environ["MOS_PLAYGROUND"], f"node-{NODE}/etc/mosix/var/mosd.pid").read_text())
     contents = (read(it) for it in Path(f"/proc/{pid}/fd").iterdir() if it.is_file())
-    found = (re.findall(rb"<marker ([\w./-]+)>", it) for it in contents if isinstance(it, bytes))
+    return [it for it in contents if isinstance(it, bytes)]
+
+
+def stored_markers():
+    found = (re.findall(rb"<marker ([\w./-]+)>", it) for it in stored_files())
     return {name.decode() for names in found for name in names}
 
 
@@ -299,6 +304,9 @@ def unopened():
         write_marked("lib/package/private.py")
         os.chmod("lib/package/private.py", 0o600)
         os.chmod("lib/package", 0o755)
+        write_marked("lib/package/restricted/key")
+        os.chmod("lib/package/restricted/key", 0o600)
+        os.chmod("lib/package/restricted", 0o700)
         os.symlink("../../editable", "lib/package/editable")
         os.symlink("../../project/other.py", "lib/package/other.py")
         install()
@@ -324,10 +332,11 @@ def selected():
     root = Path("lib/site-packages").absolute()
     install()
     used = ["app/__init__.py", "other.py", *(f"app/part{n % 5}/m{n}.py" for n in range(40))]
-    unused = ["app/lazy.py", "app/tests/test_all.py", "app/part1/table.dat", "unrelated.py"]
+    same_piece = ["app/lazy.py"]
+    unused = ["app/tests/test_all.py", "app/part1/table.dat", "unrelated.py"]
     texts = {f"app/part{n}/__init__.py": "".join(f"from . import m{m}\n" for m in range(n, 40, 5)) for n in range(5)}
     texts["app/__init__.py"] = "import other\nfrom . import (part0, part1,\n part2, part3, part4)\ndef f():\n from . import lazy\n"
-    for name in {*used, *unused, *texts}:
+    for name in {*used, *same_piece, *unused, *texts}:
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(f"{texts.get(name, '')}text = '<marker {name}>'")
     wait_until(lambda: all(read(root / it) and is_marked((root / it).stat()) for it in unused))
@@ -340,7 +349,35 @@ def selected():
         assert misses < 5, f"{misses} misses"
 
     finish(start(work))
-    assert not NODE or stored_markers() == {*used, *texts}, stored_markers() ^ {*used, *texts}
+    expected = {*used, *same_piece, *texts}
+    assert not NODE or stored_markers() == expected, stored_markers() ^ expected
+
+
+def ordered():
+    """Imports 8 MB of modules in steps of $STEP. Prints the misses, and the server's packs of these modules."""
+    root, count = Path("lib/site-packages").absolute(), 80
+    modules = [f"big.part{n % 4}.module{n}" for n in range(count)]
+    if not root.exists():
+        install()
+        for n, name in enumerate(modules):
+            source = root / f"{name.replace('.', '/')}.py"
+            source.parent.mkdir(parents=True, exist_ok=True)
+            source.write_text(f"value = {n}  # <marker {name}>{' ' * 100_000}")
+            for directory in source.parents[0], source.parents[1]:
+                (directory / "__init__.py").touch()
+
+    def work():
+        sys.dont_write_bytecode = True
+        sys.path.insert(0, str(root))
+        before, step = logged(f"not in the manifest: {root}/"), int(os.environ["STEP"])
+        for n in range(0, count * step, step):
+            assert importlib.import_module(modules[n % count]).value == n % count
+        print(logged(f"not in the manifest: {root}/") - before)
+
+    finish(start(work))
+    packs = [it for it in stored_files() if b"<marker big." in it]
+    assert stored_markers() == set(modules) and max(map(len, packs)) <= 2 << 20
+    print(sorted(zlib.crc32(it) for it in packs))
 
 
 def metadata():

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use crate::cache::software::{Change, Entry, EntryId, EntryKind};
 use crate::guest::task::FileStat;
@@ -15,6 +16,7 @@ pub struct Node {
     pub entry: Entry,
     /// Those of its pack.
     pub contents: Option<Arc<File>>,
+    pub was_opened: AtomicBool,
 }
 
 struct Listing {
@@ -29,8 +31,8 @@ pub enum Resolved<'a> {
     Found(&'a Arc<Node>),
 }
 
-/// The manifest lacks an entry. Paths that one survey would add have the same value.
-#[derive(Debug, PartialEq, Eq, Hash)]
+/// The manifest lacks an entry. The files of one directory and extension have the same value.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Gap(pub Vec<u8>);
 
 #[derive(Default)]
@@ -48,12 +50,24 @@ pub fn parent(path: &[u8]) -> &[u8] {
     &path[..slash.unwrap_or(0).max(1).min(path.len())]
 }
 
+/// Without a version, as in `libc.so.6`.
+fn extension(name: &[u8]) -> &[u8] {
+    let suffixes = name.split(|byte| *byte == b'.').skip(1);
+    let words = suffixes.filter(|it| !it.iter().all(u8::is_ascii_digit));
+    words.last().unwrap_or_default()
+}
+
 impl Manifest {
     pub fn add(&mut self, entry: Entry, contents: Option<Arc<File>>) {
         if entry.stat.len() != FileStat::LEN {
             return;
         }
-        let (path, node) = (entry.path.clone(), Arc::new(Node { entry, contents }));
+        let path = entry.path.clone();
+        let node = Arc::new(Node {
+            entry,
+            contents,
+            was_opened: AtomicBool::new(false),
+        });
         if let EntryKind::Listing(_, bytes) = &node.entry.kind {
             let names = dirents(bytes).map(|it| (it.name.to_ascii_lowercase(), it.is_regular));
             let names = names.collect();
@@ -108,7 +122,7 @@ impl Manifest {
             let Some(node) = self.node(&next) else {
                 return match self.find_name(directory, name) {
                     Some(None) => Ok(Resolved::Missing),
-                    Some(Some(true)) => Err(gap()),
+                    Some(Some(true)) => Err(Gap([directory, b"/*.", extension(name)].concat())),
                     None if names.is_empty() => Err(gap()),
                     _ => Err(Gap(next)),
                 };

@@ -28,6 +28,8 @@ use crate::wire::frame::{LIMIT, read_frame, write_frame};
 
 const MAX_GAPS: usize = 4096;
 const MAX_OPENED: usize = 256;
+/// A survey that adds this many files has saved requests.
+const MIN_USEFUL: usize = 3;
 
 pub struct Session {
     conn: TcpStream,
@@ -35,6 +37,8 @@ pub struct Session {
     pub manifest: Manifest,
     /// How often each gap was met.
     gaps: HashMap<Gap, u32>,
+    /// The gap for which a survey is being requested.
+    asked: Option<Gap>,
     /// The files that were opened without the manifest. The next survey adds them.
     opened: Vec<OpenedFile>,
     /// The counters of `conn` that the tally has.
@@ -59,6 +63,7 @@ impl Session {
             conn,
             manifest: Manifest::default(),
             gaps: HashMap::new(),
+            asked: None,
             opened: Vec::new(),
             counted: TcpCounters::default(),
         })
@@ -74,14 +79,16 @@ impl Session {
         (self.path_of(self.welcome.probe.0), self.welcome.probe.1)
     }
 
-    /// Counts a miss. Returns whether to ask for a survey, which gets ever rarer after `min` misses.
+    /// Counts a miss. Returns whether to ask for a survey, which gets ever rarer after `min` misses
+    /// unless it is useful.
     pub fn is_worth_asking(&mut self, gap: Gap, min: u32) -> bool {
         if self.gaps.len() == MAX_GAPS {
             self.gaps.clear();
         }
-        let count = self.gaps.entry(gap).or_default();
+        let count = self.gaps.entry(gap.clone()).or_default();
         *count = count.saturating_add(1);
-        *count >= min && count.is_power_of_two()
+        self.asked = (*count >= min && count.is_power_of_two()).then_some(gap);
+        self.asked.is_some()
     }
 
     pub fn on_open(&mut self, file: OpenedFile) {
@@ -135,6 +142,11 @@ impl Session {
         }
         if let Some(now) = TcpCounters::of(&self.conn) {
             tally::add_software(now.since(std::mem::replace(&mut self.counted, now)));
+        }
+        let entries = tables.values().flatten();
+        let added = entries.filter(|it| matches!(it.kind, EntryKind::File(_)));
+        if let Some(gap) = self.asked.take().filter(|_| added.count() >= MIN_USEFUL) {
+            self.gaps.remove(&gap);
         }
         for pack in update.packs {
             // The node may have had no room.
