@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 
-use super::estimate::{Estimate, Offer, has_room};
+use super::estimate::{Estimate, Offer, Plan, Step, estimate, has_room, work_of};
 use super::links::Links;
 use super::model::{Costs, Process, Site};
 use super::pools::Pools;
@@ -14,6 +14,7 @@ use crate::gossip::Time;
 use crate::wire::refusal::Retry;
 
 mod migrating;
+mod returning;
 mod starting;
 
 /// After it has said that it takes none from there, a node is not asked again for so many milliseconds.
@@ -107,6 +108,7 @@ pub struct Balancer {
     /// The transfer time of each process that was considered for leaving.
     transfers: HashMap<u64, f64>,
     pub(crate) pools: Pools,
+    pub(crate) returns: returning::Returns,
     stream: Stream,
     /// An input, which the caller keeps current.
     pub(crate) sharing: Sharing,
@@ -130,6 +132,7 @@ impl Balancer {
             heard: HashMap::new(),
             transfers: HashMap::new(),
             pools: Pools::default(),
+            returns: returning::Returns::default(),
             stream: Stream::default(),
             sharing: Sharing::default(),
             answer_wait: ANSWER_WAIT,
@@ -202,6 +205,26 @@ impl Balancer {
         }
     }
 
+    /// The time that a process on the node `here` takes on `at`. Starts, migrations and evacuations compare these.
+    fn time_on(
+        &self,
+        process: &Process,
+        (here, step): (Ipv4Addr, Step),
+        at: &Offer,
+        home: &Offer,
+    ) -> Estimate {
+        let node = at.site.node;
+        let sent = match node == here {
+            true => *process,
+            false => self.sharing.towards(process, node),
+        };
+        // A guest's I/O may only be that of loading its input, or saving its result.
+        let observed = self.links.observed.get(&process.id).and_then(|it| it.work);
+        let costs = self.links.costs_for(process, (here, node), self.costs);
+        let plan = Plan::new(step, observed.unwrap_or_else(|| work_of(process)), costs);
+        estimate(&sent, &plan, at, home)
+    }
+
     /// As far as is known, the process may go to that node, and there is room.
     fn takes(&self, place: &Site, process: &Process) -> bool {
         let shut = || self.shut.contains_key(&(place.node, process.home));
@@ -233,7 +256,9 @@ impl Balancer {
         if let Some(seconds) = open.way.filter(|_| answer.yes) {
             self.stream.leaves(seconds, now);
         }
-        if let (Subject::Move(process), true) = (open.what, answer.yes) {
+        if let (Subject::Move(process), true) = (open.what, answer.yes)
+            && !self.returns.has_limit(process)
+        {
             self.links.on_departure(process, from);
         }
         if answer.shut {

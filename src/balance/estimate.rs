@@ -40,6 +40,15 @@ impl Offer {
         }
     }
 
+    /// A new program may well be short. One that runs already would otherwise halve another's speed to
+    /// avoid a pause.
+    pub fn to(process: &Process, site: &Site) -> Offer {
+        match process.used > 0.0 || process.is_young() {
+            true => Offer::marginal(site),
+            false => Offer::effective(site),
+        }
+    }
+
     /// Stands for a home node whose load is unknown.
     pub fn idle_like(site: &Site) -> Offer {
         Offer::effective(&Site {
@@ -81,6 +90,12 @@ impl Plan {
             sharers: 0.0,
         }
     }
+}
+
+/// The standard CPU seconds that a process has left: as predicted, or else as many as it has used.
+pub(super) fn work_of(process: &Process) -> f64 {
+    let measured = || (process.used > 0.0).then(|| process.left());
+    process.work.or_else(measured).unwrap_or(TYPICAL_WORK)
 }
 
 /// In seconds.
@@ -139,8 +154,9 @@ pub(super) fn estimate(process: &Process, plan: &Plan, at: &Offer, home: &Offer)
 
 /// The time that a typical process takes on a node, for callers that know only its load report.
 pub(crate) fn typical_s(site: &Site) -> f64 {
-    let (offer, process) = (Offer::effective(site), Process::unknown(site.node));
-    let plan = Plan::new(Step::Stay, TYPICAL_WORK, Costs::default());
+    let process = Process::unknown(site.node);
+    let offer = Offer::to(&process, site);
+    let plan = Plan::new(Step::Stay, work_of(&process), Costs::default());
     estimate(&process, &plan, &offer, &offer).total_s()
 }
 

@@ -172,8 +172,8 @@ impl Links {
         MIGRATION_TRIPS * self.round_trip_s(node)
     }
 
-    /// Whether a job should not try `node` again after one of its processes has returned.
-    pub(super) fn is_costly(&self, node: Ipv4Addr) -> bool {
+    /// Whether `node` is so slow to reach that a job should try it with one process, and not again after a return.
+    pub(crate) fn is_costly(&self, node: Ipv4Addr) -> bool {
         START_TRIPS * self.round_trip_s(node) > NEGLIGIBLE_S
     }
 

@@ -308,14 +308,18 @@ pub fn transfers(pid: i32) -> io::Result<(u64, u64)> {
 
 /// The same with separate counts.
 pub(crate) fn reads_and_writes(pid: i32) -> io::Result<([u64; 2], u64)> {
+    io_counts(pid).map(|[calls, [read, written]]| (calls, read + written))
+}
+
+/// The numbers of a process's reads and writes, and their bytes.
+pub(crate) fn io_counts(pid: i32) -> io::Result<[[u64; 2]; 2]> {
     let text = text(pid, "io")?;
     let value = |name: &str| -> u64 {
         let line = text.lines().find_map(|line| line.strip_prefix(name));
         line.and_then(|value| value.trim().parse().ok())
             .unwrap_or(0)
     };
-    let calls = ["syscr:", "syscw:"].map(value);
-    Ok((calls, value("rchar:") + value("wchar:")))
+    Ok([["syscr:", "syscw:"], ["rchar:", "wchar:"]].map(|it| it.map(value)))
 }
 
 /// All processes that are seen here.

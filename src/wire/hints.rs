@@ -2,6 +2,8 @@
 //!
 //! They are encoded in request IDs. A peer that does not know them ignores them.
 
+use std::net::Ipv4Addr;
+
 use super::control::{Outcome, ToMosd};
 use crate::sys::ids::Pid;
 
@@ -36,6 +38,18 @@ pub(crate) fn bandwidth(id: u64) -> Option<u16> {
     (id & HINT != 0).then_some((id >> PID_SHIFT) as u16)
 }
 
+const LIMIT_UNIT: u64 = 64 << 10;
+
+/// Adds to the ID of a `Move` that the guest is to return only while it has at most `bytes` to send. The
+/// host replies only if it makes the attempt, and with the ID that [`split`] gives.
+pub(crate) fn with_limit(id: u64, bytes: u64) -> u64 {
+    HINT | (bytes / LIMIT_UNIT).min(MAX_PID as u64 - 1) << PID_SHIFT | id
+}
+
+pub(crate) fn limit(id: u64) -> Option<u64> {
+    (id & HINT != 0).then_some(((id & !HINT) >> PID_SHIFT) * LIMIT_UNIT)
+}
+
 /// Set in the ID of a `Move` that recalls all processes, as opposed to one that a user has named.
 pub(crate) const RECALL: u64 = 1 << 62;
 
@@ -53,6 +67,9 @@ pub(crate) fn frozen_guest_mb(stays: &str) -> Option<u32> {
         .strip_suffix(FROZEN_GUEST.1)?;
     number.parse().ok()
 }
+
+/// The node in a `StartsAt` which says that a worker must wait further. Another reply follows.
+pub(crate) const UNDECIDED: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
 
 /// Says that a `Starts` query is about a worker of a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,6 +107,19 @@ pub(crate) enum Hint {
     /// Its last load report stays valid until one of those processes runs, or it sends `Active`.
     Idle,
     Active,
+    /// The command of the pool whose worker is placed next. That worker accepts [`UNDECIDED`].
+    Pool(CommandId),
+}
+
+/// A short digest of a command line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct CommandId(i32);
+
+impl CommandId {
+    pub(crate) fn of(command_line: &[u8]) -> CommandId {
+        let [a, b, c, ..] = *blake3::hash(command_line).as_bytes();
+        CommandId(i32::from_le_bytes([a, b, c, 0]) % MAX_PID)
+    }
 }
 
 impl Hint {
@@ -99,6 +129,7 @@ impl Hint {
             Hint::Root(pid) => with_pid(0, pid),
             Hint::Idle => with_pid(1, Pid(0)),
             Hint::Active => with_pid(2, Pid(0)),
+            Hint::Pool(CommandId(bits)) => with_pid(3, Pid(bits)),
         };
         let outcome = Outcome::Gone;
         ToMosd::Moved { id, outcome }
@@ -112,6 +143,7 @@ impl Hint {
             (0, Some(pid)) => Some(Hint::Root(pid)),
             (1, Some(_)) => Some(Hint::Idle),
             (2, Some(_)) => Some(Hint::Active),
+            (3, Some(Pid(bits))) => Some(Hint::Pool(CommandId(bits))),
             _ => None,
         }
     }
@@ -123,9 +155,12 @@ mod tests {
 
     #[test]
     fn hints_differ_from_requests() {
-        for hint in [Hint::Root(Pid(MAX_PID - 1)), Hint::Idle, Hint::Active] {
+        let pool = Hint::Pool(CommandId::of(b"python3"));
+        for hint in [Hint::Root(Pid(MAX_PID - 1)), Hint::Idle, Hint::Active, pool] {
             assert_eq!(Hint::decode(&hint.encode()), Some(hint));
         }
+        let id = with_limit(9, 3 << 20);
+        assert_eq!((split(id).0, limit(id), limit(9)), (9, Some(3 << 20), None));
         let outcome = Outcome::Gone;
         assert_eq!(Hint::decode(&ToMosd::Moved { id: 1, outcome }), None);
         assert_eq!(split(with_pid(9, Pid(-1))), (9, Some(Pid(0))));

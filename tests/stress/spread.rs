@@ -186,3 +186,17 @@ fn only_computation_crosses_a_slow_link() {
         crate::support::bed::TWO_MACHINES.expect("slow_link", &steps);
     }
 }
+
+#[test]
+fn transfers_do_not_stay_behind_a_slow_link() {
+    let tun = std::fs::File::options().write(true).open("/dev/net/tun");
+    if crate::support::require::that(tun.is_ok(), "/dev/net/tun") {
+        let steps = [
+            "a writer returns",
+            "a reader returns during its read",
+            "a pool that writes stays at home",
+            "a pool that computes leaves",
+        ];
+        crate::support::bed::TWO_MACHINES.expect("slow_transfers", &steps);
+    }
+}

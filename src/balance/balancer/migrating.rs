@@ -1,7 +1,7 @@
 //! Which running processes migrate, and where to.
 
 use super::{AS_REPORTED, Asking, BETTER, Balancer, Subject, least_speed};
-use crate::balance::estimate::{Offer, Plan, Step, estimate, is_swapping};
+use crate::balance::estimate::{Offer, Step, is_swapping};
 use crate::balance::model::{MEMORY_RESERVE, Process, Site};
 use crate::gossip::Time;
 
@@ -18,13 +18,13 @@ const STAY_FACTOR: f64 = 3.0;
 /// The seconds that any process is taken to gain when this node is out of memory.
 const LEAST_GAIN: f64 = 0.1;
 /// A process that computes for less of its time waits for something else, and stays.
-const LEAST_DEMAND: f64 = 0.3;
+pub(super) const LEAST_DEMAND: f64 = 0.3;
 
 /// The nodes, as one round expects them after its decisions so far.
-struct Round {
+pub(super) struct Round {
     /// This node without the process in question.
-    here: Offer,
-    others: Vec<Offer>,
+    pub here: Offer,
+    pub others: Vec<Offer>,
 }
 
 /// A migration that is worth its pause.
@@ -55,6 +55,7 @@ impl Balancer {
     ) -> Vec<Asking> {
         self.forget(now);
         self.links.begin_round(here, now);
+        self.expire_returns(now);
         if self.unaware {
             return Vec::new();
         }
@@ -90,6 +91,7 @@ impl Balancer {
             here.mem_free += self.sharing.freed_by(process);
             (round.here, round.others[to]) = (without_one(&here), Offer::marginal(&target));
         }
+        asking.extend(self.limit_returns(&mut round, &candidates, now));
         asking
     }
 
@@ -160,11 +162,8 @@ impl Balancer {
         let [staying, going] =
             [here.node, node].map(|at| self.links.costs_for(process, (here.node, at), self.costs));
         let observed = self.links.observed.get(&process.id);
-        // Its I/O may only be that of loading its input, or saving its result.
-        let work = observed.and_then(|it| it.work).unwrap_or(process.left());
-        let stay = Plan::new(Step::Stay, work, staying);
-        let stay = estimate(process, &stay, &round.here, home);
-        let mut go = estimate(&sent, &Plan::new(Step::Migrate, work, going), target, home);
+        let stay = self.time_on(process, (here.node, Step::Stay), &round.here, home);
+        let mut go = self.time_on(process, (here.node, Step::Migrate), target, home);
         // Only what a slower link adds to the backlog counts: `MAX_BACKLOG_S` bounds the rest.
         go.pause_s += backlog_s * (1.0 - going.move_mb_per_s / self.costs.move_mb_per_s).max(0.0);
         let seconds = stay.total_s() - go.total_s();
@@ -176,7 +175,11 @@ impl Balancer {
             })
         } else {
             let demand = observed.map_or(process.busy(here, &staying), |_| process.demand);
+            let may_return_cheaply = node == process.home
+                && self.mostly_waits(process, stay)
+                && !self.returns.has_waited(process.id);
             let is_worthwhile = demand >= LEAST_DEMAND
+                && !may_return_cheaply
                 && seconds > go.pause_s
                 && go.total_s() * BETTER < stay.total_s()
                 && (node == process.home || self.links.affords_migration(&sent, node, self.costs));

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use super::{BETTER, Balancer, Choice, Heard, Subject, least_speed};
-use crate::balance::estimate::{Estimate, Offer, Plan, Step, TYPICAL_WORK, estimate};
+use crate::balance::estimate::{Estimate, Offer, Plan, Step, estimate, work_of};
 use crate::balance::model::{Process, Site};
 use crate::balance::promises::{Answer, Ask};
 use crate::gossip::Time;
@@ -33,13 +33,13 @@ impl Heard {
 impl Balancer {
     /// The best node for a program by what is known, this one if it is as good; nobody is asked.
     pub fn best_for(&self, here: &Site, process: &Process, view: &[Site]) -> Option<Ipv4Addr> {
-        let home = offer_for(process, &self.expected(here));
+        let home = Offer::to(process, &self.expected(here));
         let home_s = self.home_s(process, &home);
         let usable = view
             .iter()
             .filter(|it| it.node != here.node && self.takes(it, process));
         let rated = usable.map(|it| {
-            let start = self.remote_start(process, &offer_for(process, it), &home);
+            let start = self.remote_start(process, &Offer::to(process, it), &home);
             (start.total_s(), it.node)
         });
         // Of equal nodes, the last one wins.
@@ -52,19 +52,23 @@ impl Balancer {
     /// The best of `view`, home aside, for a guest that must leave this node.
     pub(crate) fn refuge(&self, here: Ipv4Addr, guest: &Process, view: &[Site]) -> Option<usize> {
         let seconds = |site: &Site| {
-            let costs = self.links.costs_for(guest, (here, site.node), self.costs);
-            let plan = Plan::new(Step::Migrate, TYPICAL_WORK, costs);
-            let (at, home) = (Offer::effective(site), Offer::idle_like(site));
-            estimate(guest, &plan, &at, &home).total_s()
+            let (at, home) = (Offer::to(guest, site), Offer::idle_like(site));
+            (self.time_on(guest, (here, Step::Migrate), &at, &home)).total_s()
         };
         let usable = (0..view.len())
             .filter(|at| view[*at].node != guest.home && self.takes(&view[*at], guest));
         usable.min_by(|a, b| seconds(&view[*a]).total_cmp(&seconds(&view[*b])))
     }
 
+    /// Counts a worker on the node that [`Balancer::node_for_worker`] has chosen.
+    pub(crate) fn add_worker(&mut self, process: &Process, node: Ipv4Addr, now: Time) {
+        self.pools.add(process, node, now);
+        self.links.on_departure(process.id, node);
+    }
+
     /// Chooses the node on which a worker finishes first. `here` lacks the load of the worker's own
     /// job. If a sibling's return has deterred it, it crosses a costly link only for memory.
-    pub(crate) fn place_worker(
+    pub(crate) fn node_for_worker(
         &mut self,
         here: &Site,
         process: &Process,
@@ -111,10 +115,7 @@ impl Balancer {
         if node.is_none() && process.needs > 0.0 {
             node = self.pools.roomiest(&[good, poor].concat(), process.needs);
         }
-        let node = node.unwrap_or(here.node);
-        self.pools.add(process, node, now);
-        self.links.on_departure(process.id, node);
-        node
+        node.unwrap_or(here.node)
     }
 
     /// The node that may turn out to be best for a program, if it may be better than home, and the speed to ask of it.
@@ -141,7 +142,7 @@ impl Balancer {
                 continue;
             }
             let start_with = |running| {
-                let offer = offer_for(process, &Site { running, ..place });
+                let offer = Offer::to(process, &Site { running, ..place });
                 (offer, self.remote_start(process, &offer, home))
             };
             let surely = start_with(place.running);
@@ -180,10 +181,9 @@ impl Balancer {
     }
 
     fn remote_start(&self, process: &Process, at: &Offer, home: &Offer) -> Estimate {
+        let mut start = self.time_on(process, (process.home, Step::Start), at, home);
         let process = self.sharing.towards(process, at.site.node);
         let costs = (self.links).costs_for(&process, (process.home, at.site.node), self.costs);
-        let plan = Plan::new(Step::Start, work_of(&process), costs);
-        let mut start = estimate(&process, &plan, at, home);
         if !self.links.affords_start(&process, &costs, &self.costs) {
             start.cpu_s *= LAST_RESORT;
         }
@@ -192,8 +192,7 @@ impl Balancer {
 
     /// The time that a program takes at home, which is infinite if it does not fit.
     fn home_s(&self, process: &Process, home: &Offer) -> f64 {
-        let plan = Plan::new(Step::Start, work_of(process), self.costs);
-        let seconds = estimate(process, &plan, home, home).total_s();
+        let seconds = (self.time_on(process, (process.home, Step::Start), home, home)).total_s();
         match home.site.below_mark(process.demand) {
             true => seconds,
             false => seconds * FROZEN,
@@ -219,7 +218,7 @@ impl Balancer {
             false => 0.0,
         };
         let running = home.running + burden;
-        let mut offer = offer_for(process, &Site { running, ..home });
+        let mut offer = Offer::to(process, &Site { running, ..home });
         // The burden freezes no process.
         offer.site = home;
         // After so many questions everybody wants the same nodes.
@@ -247,18 +246,5 @@ impl Balancer {
         };
         self.promises.promise(here.node, ask, now);
         Choice::Here
-    }
-}
-
-fn work_of(process: &Process) -> f64 {
-    process.work.unwrap_or(TYPICAL_WORK)
-}
-
-/// A process that is already running is rated like any that migrates. Otherwise it would halve
-/// another's speed to avoid a pause.
-fn offer_for(process: &Process, site: &Site) -> Offer {
-    match process.is_young() {
-        true => Offer::marginal(site),
-        false => Offer::effective(site),
     }
 }

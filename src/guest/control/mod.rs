@@ -29,7 +29,7 @@ use std::time::{Duration, Instant};
 use crate::config::{self, Disabled, Paths};
 use crate::guest::control::copies::CopyChecks;
 use crate::guest::control::outage::Leases;
-use crate::guest::control::requests::Requester;
+use crate::guest::control::requests::{LimitedReturn, Requester};
 use crate::image::HomeId;
 use crate::sys::errno::gone;
 use crate::sys::ids::Pid;
@@ -105,6 +105,7 @@ pub struct Control {
     events: VecDeque<ControlEvent>,
     /// Migration requests from mosd that await an outcome.
     unanswered: BTreeMap<u64, Target>,
+    limited_return: Option<LimitedReturn>,
     /// New deputy channels by token.
     channels: BTreeMap<String, OwnedFd>,
     /// Why mosd will not deliver an expected channel.
@@ -150,6 +151,7 @@ impl Control {
             wanted_pages: Vec::new(),
             events: VecDeque::new(),
             unanswered: BTreeMap::new(),
+            limited_return: None,
             channels: BTreeMap::new(),
             refused: None,
             found: None,
@@ -264,6 +266,11 @@ impl Control {
         }
     }
 
+    /// That of the last [`Control::set_load`].
+    pub(crate) fn load_mut(&mut self) -> Option<&mut Weighed> {
+        self.guest.as_mut()?.load.as_mut()
+    }
+
     pub(crate) fn warden_has(&self, feature: Features) -> bool {
         self.warden.features.contains(feature)
     }
@@ -286,6 +293,7 @@ impl Control {
         self.reconnect_at = Some(Instant::now() + RECONNECT_INTERVAL);
         // The next mosd will reuse these IDs.
         self.unanswered.clear();
+        self.limited_return = None;
     }
 
     pub fn has_mosd(&self) -> bool {
@@ -457,9 +465,7 @@ impl Control {
                         id, to, patient, ..
                     },
                     _,
-                )) => {
-                    self.queue_request(MigrationRequest::by(Requester::Mosd(id), to, patient));
-                }
+                )) => self.on_move(id, to, patient),
                 Ok((FromMosd::CgroupFrozen(trees), _)) => self.on_cgroup_frozen(&trees),
                 Ok((FromMosd::Evacuate, _)) => self.on_eviction(),
                 Ok((FromMosd::EvacuateStopped, _)) if self.stopped => {

@@ -1,11 +1,55 @@
 //! Migration requests and their outcomes.
 
+use std::time::{Duration, Instant};
+
 use crate::guest::control::{Control, ControlEvent, STOPPED};
 use crate::wire::control::{Outcome, Target, ToMosd};
 use crate::wire::ctl::{FromHost, ToHost};
+use crate::wire::hints;
 use crate::wire::refusal::Refusal;
 
+/// mosd renews a limit once a second.
+const LIMIT_LIFETIME: Duration = Duration::from_millis(1500);
+
+/// A request of mosd that applies only while the guest has at most `bytes` to send home.
+pub(super) struct LimitedReturn {
+    id: u64,
+    bytes: u64,
+    expires: Instant,
+}
+
 impl Control {
+    pub(super) fn on_move(&mut self, id: u64, to: Target, may_wait: bool) {
+        let Some(bytes) = hints::limit(id) else {
+            return self.queue_request(MigrationRequest::by(Requester::Mosd(id), to, may_wait));
+        };
+        let (id, expires) = (hints::split(id).0, Instant::now() + LIMIT_LIFETIME);
+        self.limited_return = Some(LimitedReturn { id, bytes, expires });
+    }
+
+    pub(crate) fn return_limit(&mut self) -> Option<u64> {
+        (self.limited_return).take_if(|it| it.expires <= Instant::now());
+        Some(self.limited_return.as_ref()?.bytes)
+    }
+
+    pub(crate) fn cancel_limited_return(&mut self) {
+        self.limited_return = None;
+    }
+
+    pub(crate) fn queue_limited_return(&mut self) {
+        if let Some(LimitedReturn { id, .. }) = self.limited_return.take() {
+            self.queue_request(MigrationRequest {
+                may_pre_copy: false,
+                ..MigrationRequest::by(Requester::Mosd(id), Target::Home, false)
+            });
+        }
+    }
+
+    /// Whether the event loop is about to stop the guest for such a return.
+    pub(crate) fn has_queued_return(&self) -> bool {
+        (self.events.iter()).any(|it| matches!(it, ControlEvent::Migrate(it) if !it.may_pre_copy))
+    }
+
     pub(super) fn queue_request(&mut self, request: MigrationRequest) {
         if let Some(Requester::Mosd(id)) = request.requester {
             self.unanswered.insert(id, request.to);
@@ -100,6 +144,8 @@ pub struct MigrationRequest {
     pub is_forced: bool,
     /// It is to stay only if the return really fails, and not on an estimate of home's memory.
     pub(crate) needs_attempt: bool,
+    /// Otherwise it stops at once, before it has more memory to send.
+    pub(crate) may_pre_copy: bool,
 }
 
 impl MigrationRequest {
@@ -109,6 +155,7 @@ impl MigrationRequest {
         may_wait: false,
         is_forced: true,
         needs_attempt: false,
+        may_pre_copy: true,
     };
     pub const TRY_HOME: Self = Self {
         is_forced: false,
@@ -126,6 +173,7 @@ impl MigrationRequest {
             may_wait,
             is_forced: false,
             needs_attempt: false,
+            may_pre_copy: true,
         }
     }
 }

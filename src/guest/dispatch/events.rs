@@ -307,6 +307,9 @@ impl Guest {
                 .shared_control()
                 .wait(&[], Some(IdleTimer::REPLY_TIME))?;
         }
+        if !self.mm.is_in_post_copy() {
+            self.task.return_if_cheap(0);
+        }
         loop {
             self.leave_if_ready()?;
             if self.task.has_ended() {

@@ -142,6 +142,10 @@ impl Guest {
             }
             return Ok(action);
         }
+        if current.control().has_queued_return() {
+            // It has abandoned a long read, which it repeats at home.
+            return Ok(Action::Reply(current.thread().code_before(call)));
+        }
 
         // 6. The class in the syscall table.
         Ok(forward::plan_syscall(current, call))

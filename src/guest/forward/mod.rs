@@ -112,6 +112,10 @@ fn send(
     *flags |= program | abortable | current.deputy().heard();
     current.thread_mut().staging().is_pinned |= sent.forward.is_lent();
     current.load().count_bytes(sent.forward.input.len());
+    if sent.forward.input.len() as u64 > SHORT_PIECE {
+        // Sending it may take many seconds.
+        current.publish_traffic();
+    }
     let result = current
         .deputy()
         .send(&sent.forward.request, &sent.forward.input);

@@ -72,7 +72,7 @@ impl Guest {
                 previous.protection.as_ref().map(Protection::for_sibling)
             }
         };
-        match origin {
+        let mut guest = match origin {
             StartFrom::Migration {
                 mm,
                 vdso_offset,
@@ -140,7 +140,9 @@ impl Guest {
                 protection,
                 shm,
             },
-        }
+        };
+        (guest.task).set_memory_sender(Arc::downgrade(guest.mm.sender()));
+        guest
     }
 }
 

@@ -1,11 +1,24 @@
 //! The statistics and settings that this node's load balancer uses.
 
 use std::io;
+use std::time::{Duration, Instant};
 
 use crate::guest::task::{Current, Phase, Task, Thread, Wait};
 use crate::wire::control::{Frozen, Weighed};
 use crate::wire::ctl::ToHost;
 use crate::wire::warden;
+
+/// A guest that keeps finding new software for longer than this is not importing it. It may be a linter.
+const MAX_IMPORT: Duration = Duration::from_secs(60);
+/// A pause of this length ends an import.
+const IMPORT_PAUSE: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct Imports {
+    files: u32,
+    /// The times of the first and the last file of the latest import.
+    latest: Option<(Instant, Instant)>,
+}
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LoadStats {
@@ -66,6 +79,33 @@ impl LoadStats {
 }
 
 impl Task {
+    /// mosd discards its averages when this changes.
+    fn resets(&self) -> u32 {
+        self.load.cleared.wrapping_add(self.imports.files)
+    }
+
+    /// For use before the event loop runs again.
+    pub(crate) fn publish_traffic(&self) {
+        if let Some(it) = self.control().load_mut() {
+            (it.calls, it.bytes) = (self.load.calls, self.load.bytes);
+            it.cleared = self.resets();
+        }
+    }
+
+    /// The guest loads software that it has not used before. Its recent waiting predicts nothing.
+    pub(crate) fn on_import(&mut self) {
+        let now = Instant::now();
+        let ongoing = self.imports.latest.filter(|it| now < it.1 + IMPORT_PAUSE);
+        let began = ongoing.map_or(now, |it| it.0);
+        self.imports.latest = Some((began, now));
+        if now > began + MAX_IMPORT {
+            return;
+        }
+        self.imports.files = self.imports.files.wrapping_add(1);
+        self.control().cancel_limited_return();
+        self.publish_traffic();
+    }
+
     pub fn publish_load(&self, is_in_post_copy: bool) {
         let (load, threads) = (&self.load, self.threads());
         let sleeps = |it: &Thread| matches!(it.phase(), Phase::Blocked(_, Wait::Sleep(_)));
@@ -80,7 +120,7 @@ impl Task {
             movable: !load.locked && !self.migration.has_begun() && !is_in_post_copy,
             needmem: load.needmem,
             decay: load.decay,
-            cleared: load.cleared,
+            cleared: self.resets(),
             count_calls: !load.cpujob,
             calls: load.calls,
             bytes: load.bytes,

@@ -11,6 +11,7 @@
 //! Fork and exec create a new task: see [`Task::inherit_on_fork`] and [`Task::inherit_on_exec`].
 //! Only the image migrates.
 
+mod cheap_return;
 mod cpu_features;
 mod current;
 mod deadline;
@@ -99,7 +100,9 @@ pub struct Task {
     patches: Patches,
     cpu_numbers: CpuNumbers,
     migration: Migration,
+    cheap_return: cheap_return::CheapReturn,
     load: LoadStats,
+    imports: load::Imports,
     observed: Observed,
     /// `CLOCK_MONOTONIC` and `CLOCK_BOOTTIME` at home minus those here, in nanoseconds.
     clock_offsets: (i64, i64),
@@ -161,7 +164,9 @@ impl Task {
             patches: Patches::default(),
             cpu_numbers: CpuNumbers::default(),
             migration: Migration::default(),
+            cheap_return: cheap_return::CheapReturn::default(),
             load: LoadStats::default(),
+            imports: load::Imports::default(),
             observed: Observed::default(),
             clock_offsets,
             vfork_parent: None,

@@ -24,7 +24,7 @@ use crate::wire::codec;
 use crate::wire::control::{FromMosd, Outcome, Target, ToMosd};
 use crate::wire::events::Event;
 use crate::wire::extension::Incoming;
-use crate::wire::hints::Hint;
+use crate::wire::hints::{CommandId, Hint};
 use crate::wire::node::{HOST_GID, VERSION};
 use crate::wire::refusal::Refusal;
 use crate::wire::release::{Release, SILENT, Unlike};
@@ -123,6 +123,7 @@ pub struct Client {
     /// The hints of a warden.
     root: Option<Pid>,
     idle_since: Option<Instant>,
+    pool_command: Option<CommandId>,
 }
 
 impl Client {
@@ -155,12 +156,18 @@ impl Client {
 
     fn on_hint(&mut self, hint: Hint) {
         match hint {
+            Hint::Pool(command) => self.pool_command = Some(command),
             // Its pids differ from mosd's, and one may be mapped to a mosrun that never runs.
             _ if self.is_nested() => {}
             Hint::Root(pid) => self.root = Some(pid),
             Hint::Idle => self.idle_since = Some(Instant::now()),
             Hint::Active => self.idle_since = None,
         }
+    }
+
+    /// See [`Hint::Pool`].
+    pub(crate) fn pool_command(&self) -> Option<CommandId> {
+        self.pool_command
     }
 
     pub fn is_warden(&self) -> bool {
@@ -251,6 +258,7 @@ impl Clients {
             connected_at: Instant::now(),
             root: None,
             idle_since: None,
+            pool_command: None,
         };
         self.table.insert(self.last_id, client);
         Ok(self.last_id)

@@ -17,6 +17,7 @@ mod placement;
 mod probes;
 mod profiles;
 mod traffic;
+mod trials;
 mod workers;
 mod workload;
 
@@ -33,9 +34,9 @@ use crate::node::daemon::Options;
 use crate::node::policy::Policy;
 use crate::sys::ids::Pid;
 use crate::sys::timeout;
-use crate::wire::codec;
 use crate::wire::control::{FromMosd, Outcome, Target, Weighed};
 use crate::wire::cpu::Cpu;
+use crate::wire::{codec, hints};
 use features::CpuFeatures;
 use freeze::Freezing;
 pub use freeze::create_freeze_file;
@@ -45,6 +46,7 @@ use meter::Meter;
 use placement::Placements;
 use probes::Probes;
 use traffic::Traffic;
+use trials::Trials;
 use workers::Workers;
 use workload::Workload;
 
@@ -75,6 +77,7 @@ pub struct Scheduler {
     probes: Probes,
     fresh_loads: FreshLoads,
     traffic: Traffic,
+    trials: Trials,
     meter: Meter,
     login: Login,
     features: CpuFeatures,
@@ -91,6 +94,8 @@ pub struct Scheduler {
     deterred: HashSet<ClientId>,
     /// Migrations in progress, by request ID.
     migrations: HashMap<u64, Pid>,
+    /// The request ID for each guest whose return has a limit.
+    limited_returns: HashMap<Pid, u64>,
     /// The result of the current call; empty between calls.
     actions: Vec<Action>,
 }
@@ -110,6 +115,7 @@ impl Scheduler {
             probes: Probes::default(),
             fresh_loads: FreshLoads::default(),
             traffic: Traffic::default(),
+            trials: Trials::default(),
             meter: Meter::new(config.speed, options.cpus, options.memory),
             login: Login::new(&config.paths),
             features: CpuFeatures::new(config),
@@ -123,6 +129,7 @@ impl Scheduler {
             processes: HashMap::new(),
             deterred: HashSet::new(),
             migrations: HashMap::new(),
+            limited_returns: HashMap::new(),
             actions: Vec::new(),
         }
     }
@@ -279,6 +286,7 @@ impl Scheduler {
             }
         }
         self.migrations.retain(|_, pid| processes.contains_key(pid));
+        (self.limited_returns).retain(|pid, _| processes.contains_key(pid));
         self.workers
             .update(processes.values().map(|(_, it)| it), now);
         self.balancer.sharing = self.workers.sharing();
@@ -338,6 +346,9 @@ impl Scheduler {
         for request in self.balancer.consider(site, &processes, &candidates, time) {
             self.reserve(cx.cluster, &request);
         }
+        for (id, limit) in Vec::from_iter(self.balancer.returns.granted()) {
+            self.limit_return(cx, Pid::from_arg(id), limit);
+        }
     }
 
     /// Whether this is an idle node of a large cluster.
@@ -379,7 +390,10 @@ impl Scheduler {
                     match reply.what {
                         Subject::Start(id) => self.on_placement_reply(cx, id, &reply, now),
                         Subject::Move(id) if reply.yes => {
-                            self.migrate(cx, Pid::from_arg(id), reply.to, now)
+                            match self.balancer.returns.on_granted(id, time) {
+                                Some(limit) => self.limit_return(cx, Pid::from_arg(id), limit),
+                                None => self.migrate(cx, Pid::from_arg(id), reply.to, now),
+                            }
                         }
                         Subject::Move(_) => {}
                     }
@@ -408,10 +422,22 @@ impl Scheduler {
         self.send(Message::migrate(owner, id, pid, target, IfBusy::Fail));
     }
 
+    /// Has a guest return if it has at most this much to send before the next round.
+    fn limit_return(&mut self, cx: Context, pid: Pid, megabytes: f64) {
+        let Some((host, _)) = self.processes.get(&pid).copied() else {
+            return;
+        };
+        log::debug!("process {pid} may return with {megabytes:.1} MB");
+        let id = (self.limited_returns.entry(pid)).or_insert_with(|| cx.clients.new_request_id());
+        let id = hints::with_limit(*id, (megabytes * 1e6) as u64);
+        self.send(Message::migrate(host, id, pid, Target::Home, IfBusy::Fail));
+    }
+
     /// Takes the result of a migration or freeze request. Success shows in the next round.
     pub fn on_result(&mut self, id: u64, outcome: &Outcome) {
         let time = self.time(Instant::now());
-        if let Some(pid) = self.migrations.remove(&id)
+        let limited = self.limited_returns.iter().find(|it| *it.1 == id);
+        if let Some(pid) = self.migrations.remove(&id).or(limited.map(|it| *it.0))
             && let Outcome::Stayed(why) = outcome
         {
             log::debug!("process {pid} stays: {why}");

@@ -4,14 +4,16 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use super::{Action, Context, Scheduler, capacity};
+use super::trials::{self, Pool, Rates, Usage};
+use super::{Action, Context, Scheduler, capacity, traffic};
 use crate::balance::{Bound, Choice, Granted, Process, Site};
 use crate::node::clients::{ClientId, Clients, Message};
 use crate::sys::ids::Pid;
+use crate::sys::{procfs, tracked};
 use crate::wire::control::{Forecast, FromMosd, Frozen, Place, ProcInfo, Starter};
 use crate::wire::cpu::Cpu;
 use crate::wire::cpu::needs::Needs;
-use crate::wire::hints::Worker;
+use crate::wire::hints::{self, Worker};
 
 /// The number of random nodes considered for a program.
 const CANDIDATES: usize = 64;
@@ -21,6 +23,8 @@ const TIMEOUT_PENALTY: u32 = 8;
 const MAX_IN_FLIGHT: usize = 8;
 /// After this time a request no longer counts against that limit.
 const IN_FLIGHT_TIME: Duration = Duration::from_millis(50);
+/// How often a warden is told that a worker still waits. It gives up after three seconds.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A program that a warden wants placed. `id` is the warden's request ID.
 #[derive(Clone, Copy)]
@@ -49,6 +53,10 @@ struct Request {
     candidates: Vec<Site>,
     attempts: u32,
     state: State,
+    /// Set for a worker that can wait for a [trial](trials), with the result of that.
+    pool: Option<(Pool, Rates)>,
+    /// When its warden has last heard of it.
+    noticed_at: Instant,
 }
 
 impl Request {
@@ -67,6 +75,8 @@ impl Request {
             candidates: Vec::new(),
             attempts: 0,
             state: State::Queued,
+            pool: None,
+            noticed_at: Instant::now(),
         }
     }
 }
@@ -77,13 +87,15 @@ pub struct Placements {
     last_id: u64,
     pending: BTreeMap<u64, Request>,
     resume_at: Option<Instant>,
+    /// When the workers that wait for a trial are next considered.
+    trial_at: Option<Instant>,
     /// The CPU requirements for each warden's next request.
     next_needs: HashMap<ClientId, Cpu>,
 }
 
 impl Placements {
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.resume_at
+        self.resume_at.into_iter().chain(self.trial_at).min()
     }
 
     pub fn on_disconnect(&mut self, client: ClientId) {
@@ -155,6 +167,12 @@ impl Scheduler {
         let mut request = Request::new(warden, Bound { needs, begins });
         request.memory = Worker::of_query(id).map_or(0, |it| it.needs_mb);
         request.exec = Some(Exec { id, pid, forecast });
+        if Worker::of_query(id).is_some_and(|it| it.is_lasting)
+            && let Some(command) = cx.clients.get(warden).and_then(|it| it.pool_command())
+            && let Ok(stat) = procfs::stat(pid.0)
+        {
+            request.pool = Some((Pool(Pid(stat.ppid), command), Rates::default()));
+        }
         self.enqueue(cx, request)
     }
 
@@ -167,7 +185,7 @@ impl Scheduler {
     }
 
     pub(super) fn place_queued(&mut self, cx: Context, now: Instant) {
-        self.placements.resume_at = None;
+        (self.placements.resume_at, self.placements.trial_at) = (None, None);
         let (mut queued, mut in_flight) = (Vec::new(), Vec::new());
         for (id, request) in &self.placements.pending {
             match request.state {
@@ -176,7 +194,11 @@ impl Scheduler {
                 _ => {}
             }
         }
+        let mut waiting = Vec::new();
         for id in queued {
+            if self.awaits_trial(id, &mut waiting, now) {
+                continue;
+            }
             if in_flight.len() >= MAX_IN_FLIGHT {
                 self.placements.resume_at = in_flight.iter().min().map(|at| *at + IN_FLIGHT_TIME);
                 return;
@@ -213,10 +235,36 @@ impl Scheduler {
         }
     }
 
+    /// `waiting` has the pools for which that was found already.
+    fn awaits_trial(&mut self, id: u64, waiting: &mut Vec<Pool>, now: Instant) -> bool {
+        let Some(request) = self.placements.pending.get_mut(&id) else {
+            return false;
+        };
+        let (Some((pool, rates)), Some(exec)) = (&mut request.pool, request.exec) else {
+            return false;
+        };
+        if !waiting.contains(pool) {
+            if let Some(measured) = self.trials.rates(*pool, usage_of, now) {
+                *rates = measured;
+                return false;
+            }
+            waiting.push(*pool);
+            self.placements.trial_at = Some(now + trials::INTERVAL);
+        }
+        if now >= request.noticed_at + NOTICE_INTERVAL {
+            request.noticed_at = now;
+            let (id, node) = (exec.id, hints::UNDECIDED);
+            let notice = Message::new(request.client, FromMosd::StartsAt { id, node });
+            self.send(notice);
+        }
+        true
+    }
+
     pub(super) fn collect_exits(&mut self, now: Instant) {
         let time = self.time(now);
         for (pid, node) in self.workload.take_exits() {
             self.balancer.pools.remove(pid.arg(), time);
+            self.trials.on_exit(pid);
             if let Some(node) = node {
                 self.balancer.ended_at(node);
             }
@@ -248,10 +296,16 @@ impl Scheduler {
                 here.most = 0.0;
             }
             let others = &request.candidates;
-            Some(
-                self.balancer
-                    .place_worker(&here, &process, others, is_deterred, time),
-            )
+            let node = (self.balancer).node_for_worker(&here, &process, others, is_deterred, time);
+            if let Some((pool, _)) = request.pool
+                && self.balancer.links.is_costly(node)
+                && !self.trials.may_cross(pool, now)
+            {
+                self.placements.trial_at = Some(now);
+                return;
+            }
+            self.balancer.add_worker(&process, node, time);
+            Some(node)
         } else if request.starter == Starter::Nobody {
             self.balancer.best_for(&site, &process, &request.candidates)
         } else {
@@ -294,6 +348,9 @@ impl Scheduler {
             self.own_site(cx).running,
             describe(&request.candidates)
         );
+        if let Some((pool, _)) = request.pool.filter(|_| node == cx.cluster.address()) {
+            self.trials.on_home(pool, pid, Instant::now());
+        }
         match node == cx.cluster.address() {
             true => {
                 self.workload.add_local(client, pid);
@@ -362,6 +419,16 @@ impl Scheduler {
     }
 }
 
+fn usage_of(pid: Pid) -> Option<Usage> {
+    let [calls, bytes] = procfs::io_counts(pid.0).ok()?;
+    Some(Usage {
+        cpu_s: tracked::cpu_ns(pid)? as f64 / 1e9,
+        library_kb: traffic::library_kb(pid),
+        calls: calls.map(|it| it as f64),
+        megabytes: bytes.map(|it| it as f64 / 1e6),
+    })
+}
+
 fn describe(sites: &[Site]) -> String {
     let running = |site: &Site| format!("{} {:.2}", site.node, site.running);
     let all: Vec<String> = sites.iter().map(running).collect();
@@ -374,12 +441,13 @@ fn estimate(home: Ipv4Addr, request: &Request, speed: f64) -> Process {
     let work = forecast.map(|it| f64::from(it.milliseconds.max(1)) / 1000.0 * speed);
     let forecast = forecast.unwrap_or_default();
     let rate = |sum: u32| work.map_or(0.0, |work| f64::from(sum) / work);
+    let measured = request.pool.map(|it| it.1).unwrap_or_default();
     Process {
         id: request.exec.map_or(0, |exec| exec.pid.arg()),
         memory: f64::from(forecast.runs_with.unwrap_or(0)) / 1000.0,
         needs: f64::from(request.memory),
-        calls: rate(forecast.calls),
-        call_mb: rate(forecast.kilobytes) / 1000.0,
+        calls: rate(forecast.calls) + measured.calls / speed,
+        call_mb: rate(forecast.kilobytes) / 1000.0 + measured.megabytes / speed,
         bound: Some(request.bound),
         work,
         ..Process::unknown(home)

@@ -16,10 +16,13 @@ const WINDOW_PAUSES: f64 = 5.0;
 const MIN_WINDOW_S: f64 = 2.0;
 /// The default of `mosrun -d`. Another value scales the time constant.
 const DEFAULT_DECAY: f64 = 0.9976;
-/// The first syscalls and megabytes after its arrival, or after it has loaded a library, are those
-/// of a guest's imports, and predict nothing.
-const START_CALLS: f64 = 400.0;
-const START_MB: f64 = 8.0;
+/// The syscalls with which a new worker gets ready for its tasks.
+const ARRIVAL_CALLS: f64 = 32.0;
+/// The syscalls and megabytes that an import may need after it has loaded a library. They predict nothing.
+const IMPORT_CALLS: f64 = 400.0;
+const IMPORT_MB: f64 = 2.0;
+/// What is left of those after this time is that of other work.
+const IMPORT_S: f64 = 8.0;
 /// A guest that is idle for more than this multiple of the predicted time waits for something else.
 const MAX_SCALE: f64 = 4.0;
 /// A guest waits noticeably from this part of its CPU time.
@@ -39,9 +42,11 @@ struct Guest {
     decay: f64,
     cleared: u32,
     library_kb: u64,
-    /// The syscalls and bytes that its host has reported, and those at its last import.
-    reported: [u64; 2],
-    imported: [u64; 2],
+    /// The syscalls and megabytes that its host has reported.
+    reported: [f64; 2],
+    /// Those up to which it counts as importing, and until when.
+    imported: [f64; 2],
+    import_ends: f64,
     /// The CPU seconds since it began to wait noticeably.
     slowed_cpu_s: Option<f64>,
     latest: Counters,
@@ -73,23 +78,23 @@ impl Traffic {
         let Some(home) = sample.home else {
             return;
         };
-        let reported = [sample.calls, sample.bytes];
+        let reported = [sample.calls as f64, sample.bytes as f64 / 1e6];
         let old = self.guests.get(&process.id).copied();
         let old = old.filter(|it| it.latest[0] <= process.stayed);
         let unchanged = old.filter(|it| it.reported == reported);
         let library_kb = unchanged.map_or_else(library_kb, |it| it.library_kb);
         let is_importing = old.is_some_and(|it| library_kb > it.library_kb);
-        let imported = match is_importing {
-            true => reported,
-            false => old.map_or([0; 2], |it| it.imported),
+        let (imported, import_ends) = match old {
+            _ if is_importing => (
+                [reported[0] + IMPORT_CALLS, reported[1] + IMPORT_MB],
+                process.stayed + IMPORT_S,
+            ),
+            Some(old) if process.stayed < old.import_ends => (old.imported, old.import_ends),
+            Some(old) => ([0, 1].map(|at| old.imported[at].min(old.reported[at])), 0.0),
+            None => ([ARRIVAL_CALLS, 0.0], f64::INFINITY),
         };
-        let [calls, bytes] = [0, 1].map(|at| reported[at].saturating_sub(imported[at]) as f64);
-        let latest = [
-            process.stayed,
-            process.used / speed,
-            (calls - START_CALLS).max(0.0),
-            (bytes / 1e6 - START_MB).max(0.0),
-        ];
+        let [calls, megabytes] = [0, 1].map(|at| (reported[at] - imported[at]).max(0.0));
+        let latest = [process.stayed, process.used / speed, calls, megabytes];
         let old = old.filter(|it| it.cleared == sample.cleared && !is_importing);
         let guest = Guest {
             home,
@@ -98,6 +103,7 @@ impl Traffic {
             library_kb,
             reported,
             imported,
+            import_ends,
             slowed_cpu_s: old.and_then(|it| it.slowed_cpu_s),
             latest,
             previous: old.map_or(latest, |it| it.latest),
@@ -217,6 +223,16 @@ mod tests {
 
     /// The second in which a guest of 50 MB asks for its home, where `running` processes share one CPU.
     fn returns_after(link: Link, running: f64, usage: impl Fn(u64) -> Second) -> Option<u64> {
+        returns_with(54.0, link, running, usage)
+    }
+
+    /// The same if it has `dirty_mb` to send.
+    fn returns_with(
+        dirty_mb: f64,
+        link: Link,
+        running: f64,
+        usage: impl Fn(u64) -> Second,
+    ) -> Option<u64> {
         let site = |node, running| Site {
             speed: 1.0,
             running,
@@ -224,7 +240,7 @@ mod tests {
         };
         let (mut traffic, mut balancer) = (Traffic::default(), Balancer::new(Costs::default()));
         balancer.links.set(HOME, Some(link));
-        let mut totals = [0.0, START_CALLS, START_MB, 0.0];
+        let mut totals = [0.0; 4];
         (0..200).find(|&second| {
             let now = usage(second);
             totals = std::array::from_fn(|at| totals[at] + now[at]);
@@ -253,8 +269,10 @@ mod tests {
             let here = site(Ipv4Addr::new(10, 0, 0, 2), now[0]);
             traffic.count(&guest[0], &sample, 1.0, || totals[3] as u64);
             traffic.end_round(guest.iter_mut(), &here, &mut balancer.links);
+            balancer.expire(u64::MAX);
             let asked = balancer.consider(&here, &guest, &[site(HOME, running)], second * 1000);
-            !asked.is_empty()
+            let limit = balancer.returns.on_granted(0, 0);
+            limit.map_or(!asked.is_empty(), |it| it >= dirty_mb)
         })
     }
 
@@ -277,6 +295,14 @@ mod tests {
         let after_computing = |second| if second < 150 { COMPUTES } else { writes };
         let second = returns_after(LAN, 1.0, after_computing);
         assert!(matches!(second, Some(150..=160)), "{second:?}");
+    }
+
+    #[test]
+    fn a_guest_with_little_dirty_memory_returns_within_seconds_over_a_slow_link() {
+        for usage in [[0.03, 10.0, 6.0, 0.0], [0.01, 40.0, 0.1, 0.0]] {
+            let second = returns_with(5.0, LAPTOP, 1.0, |_| usage);
+            assert!(matches!(second, Some(1..=3)), "{second:?} {usage:?}");
+        }
     }
 
     #[test]

@@ -3,6 +3,21 @@
 use super::*;
 use crate::balance::Link;
 
+impl Balancer {
+    fn place_worker(
+        &mut self,
+        here: &Site,
+        process: &Process,
+        view: &[Site],
+        is_deterred: bool,
+        now: Time,
+    ) -> Ipv4Addr {
+        let node = self.node_for_worker(here, process, view, is_deterred, now);
+        self.add_worker(process, node, now);
+        node
+    }
+}
+
 fn wide(node: Ipv4Addr, cpus: f64, running: f64) -> Site {
     Site {
         cpus,

@@ -167,7 +167,8 @@ impl Blocks {
             let available = |window: &Window| window.rest(offset).map_or(0, <[u8]>::len) as u64;
             let ahead = 2 * used(window) * u64::from(offset == window.used.end);
             if available(window) == 0
-                && !self.load(window, state, cx, offset..end.max(offset + ahead))?
+                && (cx.current.return_if_cheap(end - offset)
+                    || !self.load(window, state, cx, offset..end.max(offset + ahead))?)
             {
                 return Ok(None);
             }

@@ -388,6 +388,8 @@ impl FileCache {
         let start = Instant::now();
         let fetched = fetch.run(current.deputy(), area)?;
         current.load().count_bytes(fetched.results.traffic);
+        // One long read can take many requests.
+        current.publish_traffic();
         self.scripts_fail = fetched.results.is_unsupported();
         self.latency = start.elapsed().min(MAX_LATENCY).max(self.latency * 7 / 8);
         let stamp = Stamp::renewable(current.version(), self.latency);

@@ -12,7 +12,7 @@ use crate::sys::ids::Pid;
 use crate::sys::seccomp::{Notification, Response};
 use crate::sys::{abi, procfs, stub};
 use crate::wire::control::{Forecast, ToMosd};
-use crate::wire::hints::Worker;
+use crate::wire::hints::{CommandId, Hint, Worker};
 use crate::wire::warden::Announcement;
 
 /// What the kernel would reply. Any other result would pass for an fd.
@@ -103,6 +103,10 @@ impl Warden {
         self.placement.sampler()?.on_worker(pid);
         let id = worker.query(self.next_id());
         self.pool_workers.add(pid, parent, id, Instant::now());
+        if is_lasting {
+            let command = std::fs::read(format!("/proc/{parent}/cmdline")).unwrap_or_default();
+            (self.mosd).send(&Hint::Pool(CommandId::of(&command)).encode());
+        }
         self.mosd
             .send_needs(self.placement.cpu_needs(&self.tree, pid, false));
         self.mosd.send(&ToMosd::Starts {

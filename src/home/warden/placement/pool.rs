@@ -55,6 +55,13 @@ impl PoolWorkers {
         self.queries.remove(&query).map(|(pid, _)| pid)
     }
 
+    /// mosd needs more time for its reply.
+    pub(crate) fn on_delay(&mut self, query: u64, now: Instant) {
+        if let Some((_, deadline)) = self.queries.get_mut(&query) {
+            *deadline = now + timeout::placement(TIMEOUT);
+        }
+    }
+
     pub fn deadline(&self) -> Option<Instant> {
         self.queries.values().map(|(_, at)| *at).min()
     }

@@ -101,6 +101,9 @@ impl Warden {
                 self.leases.on_wanted(file);
                 self.recall_for_writers();
             }
+            FromMosd::StartsAt { id, node } if node == hints::UNDECIDED => {
+                self.pool_workers.on_delay(id, Instant::now())
+            }
             FromMosd::StartsAt { id, node } => {
                 if let Some(pid) = self.pool_workers.on_reply(id) {
                     self.place_worker(pid, node);

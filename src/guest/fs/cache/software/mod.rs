@@ -8,6 +8,7 @@ mod session;
 mod validity;
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 pub(crate) use self::files::ManifestFile;
@@ -119,6 +120,9 @@ impl Software {
         let Ok(mut shared) = shared.try_lock() else {
             return Ok(None);
         };
+        if is_software && shared.requests < MIN_REQUESTS && shared.session.is_none() {
+            current.on_import();
+        }
         self.connect_if_due(current, &mut shared);
         let Some(session) = &mut shared.session else {
             return Ok(None);
@@ -141,6 +145,9 @@ impl Software {
             }
         };
         if let Some(wanted) = wanted {
+            if is_software && !wanted.is_empty() {
+                current.on_import();
+            }
             self.renew(current, &mut shared, wanted)?;
         }
         let Some(session) = &shared.session else {
@@ -256,6 +263,9 @@ impl Software {
             .open_later(paths, flags | PAST_WARDEN, [fd.arg(), spare.arg()])?;
         record_success(current, call, fd.0.into());
         if file_type == FileType::Regular {
+            if !node.was_opened.swap(true, Ordering::Relaxed) {
+                current.on_import();
+            }
             let info = current.fds_mut().get_mut(fd);
             (info.medium, info.is_mappable) = (Some(Medium::File), is_mappable);
         }
