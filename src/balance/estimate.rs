@@ -60,6 +60,11 @@ impl Offer {
     pub fn rated(&self) -> f64 {
         self.rated
     }
+
+    /// What a second of waiting for this home counts in an [`Estimate`].
+    pub fn weight(&self) -> f64 {
+        self.own / self.rated
+    }
 }
 
 /// How a process gets to a node.
@@ -143,7 +148,7 @@ pub(super) fn estimate(process: &Process, plan: &Plan, at: &Offer, home: &Offer)
         let serving_s = (calls * SERVE_CALL_S + megabytes * SERVE_MB_S) * usage / home.own;
         // These seconds weigh as much as those at home, so that relieving home does not justify
         // a node on which the process mostly waits.
-        io_s = (waiting_s + serving_s) * home.own / home.rated;
+        io_s = (waiting_s + serving_s) * home.weight();
     }
     Estimate {
         pause_s,

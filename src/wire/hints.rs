@@ -38,16 +38,31 @@ pub(crate) fn bandwidth(id: u64) -> Option<u16> {
     (id & HINT != 0).then_some((id >> PID_SHIFT) as u16)
 }
 
-const LIMIT_UNIT: u64 = 64 << 10;
-
-/// Adds to the ID of a `Move` that the guest is to return only while it has at most `bytes` to send. The
-/// host replies only if it makes the attempt, and with the ID that [`split`] gives.
-pub(crate) fn with_limit(id: u64, bytes: u64) -> u64 {
-    HINT | (bytes / LIMIT_UNIT).min(MAX_PID as u64 - 1) << PID_SHIFT | id
+/// Says in the ID of a `Move` that the guest is to return only while it has little to send. The host
+/// replies only if it makes the attempt, and with the ID that [`split`] gives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ReturnLimit {
+    pub(crate) bytes: u64,
+    /// The unread part of a read adds to that.
+    pub(crate) counts_unread: bool,
 }
 
-pub(crate) fn limit(id: u64) -> Option<u64> {
-    (id & HINT != 0).then_some(((id & !HINT) >> PID_SHIFT) * LIMIT_UNIT)
+impl ReturnLimit {
+    const UNIT: u64 = 64 << 10;
+    const MAX_UNITS: u64 = (1 << 22) - 1;
+    const UNREAD: u64 = 1 << 62;
+
+    pub(crate) fn request(self, id: u64) -> u64 {
+        let unread = if self.counts_unread { Self::UNREAD } else { 0 };
+        HINT | unread | (self.bytes / Self::UNIT).min(Self::MAX_UNITS) << PID_SHIFT | id
+    }
+
+    pub(crate) fn of_request(id: u64) -> Option<ReturnLimit> {
+        (id & HINT != 0).then_some(ReturnLimit {
+            bytes: (id >> PID_SHIFT & Self::MAX_UNITS) * Self::UNIT,
+            counts_unread: id & Self::UNREAD != 0,
+        })
+    }
 }
 
 /// Set in the ID of a `Move` that recalls all processes, as opposed to one that a user has named.
@@ -159,8 +174,15 @@ mod tests {
         for hint in [Hint::Root(Pid(MAX_PID - 1)), Hint::Idle, Hint::Active, pool] {
             assert_eq!(Hint::decode(&hint.encode()), Some(hint));
         }
-        let id = with_limit(9, 3 << 20);
-        assert_eq!((split(id).0, limit(id), limit(9)), (9, Some(3 << 20), None));
+        let limit = ReturnLimit {
+            bytes: 3 << 20,
+            counts_unread: true,
+        };
+        let limits = [limit.request(9), 9].map(ReturnLimit::of_request);
+        assert_eq!(
+            (split(limit.request(9)).0, limits),
+            (9, [Some(limit), None])
+        );
         let outcome = Outcome::Gone;
         assert_eq!(Hint::decode(&ToMosd::Moved { id: 1, outcome }), None);
         assert_eq!(split(with_pid(9, Pid(-1))), (9, Some(Pid(0))));

@@ -1,7 +1,7 @@
 //! Which guests may return home, provided that they have little memory to send.
 //!
 //! A guest's size says little about the cost of its return, because home still has its clean pages.
-//! One that mostly waits for home therefore gets a *limit*: the megabytes whose transfer would take as
+//! One that mostly waits for home therefore gets a *limit*: the bytes whose transfer would take as
 //! long as it has already lost here. Its host returns it once its dirty memory is within that.
 
 use std::collections::HashMap;
@@ -12,14 +12,18 @@ use crate::balance::RESERVATION_MS;
 use crate::balance::estimate::{Estimate, Offer, Step};
 use crate::balance::model::Process;
 use crate::gossip::Time;
+use crate::wire::hints::ReturnLimit;
 
 /// After this many rounds with a limit, a guest can also return in the ordinary way.
 const MAX_ROUNDS: u32 = 4;
+/// A long read may be the only one before a long computation. It is abandoned only for a home that has
+/// fewer processes for each CPU.
+const CROWDED: f64 = 2.5;
 
 #[derive(Default)]
 pub(crate) struct Returns {
     /// The limits of the last round.
-    limits: HashMap<u64, f64>,
+    limits: HashMap<u64, ReturnLimit>,
     /// In how many rounds each guest has had one since it began to wait.
     rounds: HashMap<u64, u32>,
     /// Until when each guest has a reservation at home.
@@ -28,14 +32,14 @@ pub(crate) struct Returns {
 
 impl Returns {
     /// Takes a reservation for a migration. Returns the limit if it is for such a return.
-    pub(crate) fn on_granted(&mut self, id: u64, now: Time) -> Option<f64> {
+    pub(crate) fn on_granted(&mut self, id: u64, now: Time) -> Option<ReturnLimit> {
         let limit = *self.limits.get(&id)?;
         self.reserved.insert(id, now + RESERVATION_MS);
         Some(limit)
     }
 
     /// The guests that home expects, with their present limits.
-    pub(crate) fn granted(&self) -> impl Iterator<Item = (u64, f64)> {
+    pub(crate) fn granted(&self) -> impl Iterator<Item = (u64, ReturnLimit)> {
         let limits = self.limits.iter().map(|(id, limit)| (*id, *limit));
         limits.filter(|(id, _)| self.reserved.contains_key(id))
     }
@@ -81,7 +85,11 @@ impl Balancer {
             // The others would use the link too, whether they return or not.
             let sharers = slowed.iter().filter(|it| it.home == process.home).count();
             let mb_per_s = self.links.costs(home.node, self.costs).move_mb_per_s / sharers as f64;
-            self.returns.limits.insert(process.id, seconds * mb_per_s);
+            let limit = ReturnLimit {
+                bytes: (seconds * mb_per_s * 1e6) as u64,
+                counts_unread: home.running < CROWDED * home.cpus,
+            };
+            self.returns.limits.insert(process.id, limit);
             *self.returns.rounds.entry(process.id).or_default() += 1;
             if !is_reserved {
                 asking.push(self.ask(Subject::Move(process.id), &home, process, speed, now));
@@ -106,14 +114,14 @@ impl Balancer {
     fn spare_s(&self, process: &Process, here: &Offer, home: &Offer) -> Option<(f64, f64)> {
         let stay = self.time_on(process, (here.site.node, Step::Stay), here, home);
         let go = Estimate {
-            pause_s: self.links.costs(process.home, self.costs).move_s,
+            pause_s: self.links.costs(process.home, self.costs).move_s * home.weight(),
             ..self.time_on(process, (here.site.node, Step::Migrate), home, home)
         };
         let gains = process.demand >= LEAST_DEMAND
             && self.mostly_waits(process, stay)
             && go.total_s() * BETTER < stay.total_s()
             && self.takes(&home.site, process);
-        let seconds = stay.total_s() - go.total_s();
+        let seconds = (stay.total_s() - go.total_s()) / home.weight();
         gains.then(|| (seconds, go.least_speed(home, stay.total_s() / BETTER)))
     }
 }

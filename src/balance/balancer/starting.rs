@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use super::{BETTER, Balancer, Choice, Heard, Subject, least_speed};
-use crate::balance::estimate::{Estimate, Offer, Plan, Step, estimate, work_of};
+use crate::balance::estimate::{Estimate, Offer, Plan, Step, TYPICAL_WORK, estimate};
 use crate::balance::model::{Process, Site};
 use crate::balance::promises::{Answer, Ask};
 use crate::gossip::Time;
@@ -93,7 +93,9 @@ impl Balancer {
             ..*process
         };
         let (links, fixed) = (&self.links, self.costs);
-        let (work, sharers) = (work_of(process), self.pools.count_remote(here.node));
+        // What a sibling has used in a trial says nothing about the work that is left.
+        let work = process.work.unwrap_or(TYPICAL_WORK);
+        let sharers = self.pools.count_remote(here.node);
         let seconds = |site: &Site| {
             let plan = Plan {
                 step: if site.node == here.node {
@@ -105,7 +107,7 @@ impl Balancer {
                 costs: links.costs(site.node, fixed),
                 sharers,
             };
-            estimate(&worker, &plan, &Offer::effective(site), &home).total_s()
+            estimate(&worker, &plan, &Offer::to(&worker, site), &home).total_s()
         };
         let choose = |sites: &Vec<Site>| {
             self.pools

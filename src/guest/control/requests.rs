@@ -5,31 +5,31 @@ use std::time::{Duration, Instant};
 use crate::guest::control::{Control, ControlEvent, STOPPED};
 use crate::wire::control::{Outcome, Target, ToMosd};
 use crate::wire::ctl::{FromHost, ToHost};
-use crate::wire::hints;
+use crate::wire::hints::{self, ReturnLimit};
 use crate::wire::refusal::Refusal;
 
 /// mosd renews a limit once a second.
 const LIMIT_LIFETIME: Duration = Duration::from_millis(1500);
 
-/// A request of mosd that applies only while the guest has at most `bytes` to send home.
+/// A request of mosd that applies only while the guest has little to send home.
 pub(super) struct LimitedReturn {
     id: u64,
-    bytes: u64,
+    limit: ReturnLimit,
     expires: Instant,
 }
 
 impl Control {
     pub(super) fn on_move(&mut self, id: u64, to: Target, may_wait: bool) {
-        let Some(bytes) = hints::limit(id) else {
+        let Some(limit) = ReturnLimit::of_request(id) else {
             return self.queue_request(MigrationRequest::by(Requester::Mosd(id), to, may_wait));
         };
         let (id, expires) = (hints::split(id).0, Instant::now() + LIMIT_LIFETIME);
-        self.limited_return = Some(LimitedReturn { id, bytes, expires });
+        self.limited_return = Some(LimitedReturn { id, limit, expires });
     }
 
-    pub(crate) fn return_limit(&mut self) -> Option<u64> {
+    pub(crate) fn return_limit(&mut self) -> Option<ReturnLimit> {
         (self.limited_return).take_if(|it| it.expires <= Instant::now());
-        Some(self.limited_return.as_ref()?.bytes)
+        Some(self.limited_return.as_ref()?.limit)
     }
 
     pub(crate) fn cancel_limited_return(&mut self) {

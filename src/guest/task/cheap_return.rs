@@ -51,8 +51,9 @@ impl Task {
         let unread = awaited.fold(unread, |sum, call| sum.saturating_add(call.args[2]));
         let bytes = self.unsent_bytes();
         self.cheap_return.next_comparison = Some(began + began.elapsed() * INTERVAL_FACTOR);
-        log::trace!("a return would send {bytes:?} bytes; limit {limit}, unread {unread}");
-        let is_cheap = bytes.is_some_and(|it| it <= limit.saturating_add(unread));
+        log::trace!("a return would send {bytes:?} bytes; {limit:?}, unread {unread}");
+        let unread = if limit.counts_unread { unread } else { 0 };
+        let is_cheap = bytes.is_some_and(|it| it <= limit.bytes.saturating_add(unread));
         if is_cheap {
             self.control().queue_limited_return();
         }

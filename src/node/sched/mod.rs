@@ -34,9 +34,10 @@ use crate::node::daemon::Options;
 use crate::node::policy::Policy;
 use crate::sys::ids::Pid;
 use crate::sys::timeout;
+use crate::wire::codec;
 use crate::wire::control::{FromMosd, Outcome, Target, Weighed};
 use crate::wire::cpu::Cpu;
-use crate::wire::{codec, hints};
+use crate::wire::hints::ReturnLimit;
 use features::CpuFeatures;
 use freeze::Freezing;
 pub use freeze::create_freeze_file;
@@ -422,14 +423,14 @@ impl Scheduler {
         self.send(Message::migrate(owner, id, pid, target, IfBusy::Fail));
     }
 
-    /// Has a guest return if it has at most this much to send before the next round.
-    fn limit_return(&mut self, cx: Context, pid: Pid, megabytes: f64) {
+    /// Has a guest return if it is within the limit before the next round.
+    fn limit_return(&mut self, cx: Context, pid: Pid, limit: ReturnLimit) {
         let Some((host, _)) = self.processes.get(&pid).copied() else {
             return;
         };
-        log::debug!("process {pid} may return with {megabytes:.1} MB");
+        log::debug!("process {pid} may return within {limit:?}");
         let id = (self.limited_returns.entry(pid)).or_insert_with(|| cx.clients.new_request_id());
-        let id = hints::with_limit(*id, (megabytes * 1e6) as u64);
+        let id = limit.request(*id);
         self.send(Message::migrate(host, id, pid, Target::Home, IfBusy::Fail));
     }
 

@@ -446,6 +446,7 @@ fn estimate(home: Ipv4Addr, request: &Request, speed: f64) -> Process {
         id: request.exec.map_or(0, |exec| exec.pid.arg()),
         memory: f64::from(forecast.runs_with.unwrap_or(0)) / 1000.0,
         needs: f64::from(request.memory),
+        used: measured.cpu_s * speed,
         calls: rate(forecast.calls) + measured.calls / speed,
         call_mb: rate(forecast.kilobytes) / 1000.0 + measured.megabytes / speed,
         bound: Some(request.bound),

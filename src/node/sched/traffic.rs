@@ -272,7 +272,7 @@ mod tests {
             balancer.expire(u64::MAX);
             let asked = balancer.consider(&here, &guest, &[site(HOME, running)], second * 1000);
             let limit = balancer.returns.on_granted(0, 0);
-            limit.map_or(!asked.is_empty(), |it| it >= dirty_mb)
+            limit.map_or(!asked.is_empty(), |it| it.bytes as f64 >= dirty_mb * 1e6)
         })
     }
 

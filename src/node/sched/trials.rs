@@ -34,9 +34,10 @@ pub(super) struct Usage {
     pub megabytes: [f64; 2],
 }
 
-/// For each CPU second.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Rates {
+    /// The CPU seconds that were measured. The other fields are for each of these.
+    pub cpu_s: f64,
     pub calls: f64,
     pub megabytes: f64,
 }
@@ -109,11 +110,13 @@ impl Measurement {
             ((now[0] - then[0]) / cpu_s - import).max(0.0) + (now[1] - then[1]) / cpu_s
         };
         let rates = Rates {
+            cpu_s,
             calls: rate(usage.calls, start.calls, IMPORT_READS),
             megabytes: rate(usage.megabytes, start.megabytes, IMPORT_MB),
         };
         self.start = Some(usage);
         self.previous.replace(rates).map(|previous| Rates {
+            cpu_s: cpu_s + previous.cpu_s,
             calls: rates.calls.min(previous.calls),
             megabytes: rates.megabytes.min(previous.megabytes),
         })

@@ -250,3 +250,21 @@ fn a_slow_ping_does_not_overfill_the_other_servers() {
     let counts = [A, B, C].map(|node| nodes.iter().filter(|it| **it == node).count());
     assert_eq!(counts, [1, 8, 8]);
 }
+
+#[test]
+fn a_measured_worker_stays_at_home_only_if_it_would_mostly_wait() {
+    let link = Link {
+        round_trip_s: 0.025,
+        mb_per_s: 6.0,
+    };
+    for (calls, expected) in [(60.0, B), (2000.0, A)] {
+        let mut balancer = Balancer::new(Costs::default());
+        balancer.links.set(B, Some(link));
+        let worker = Process {
+            calls,
+            ..process(1, 0.4)
+        };
+        let node = balancer.place_worker(&place(A, 1.0), &worker, &[place(B, 0.0)], false, 0);
+        assert_eq!(node, expected, "{calls}");
+    }
+}

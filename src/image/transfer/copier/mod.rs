@@ -7,6 +7,7 @@
 
 pub(crate) mod changes;
 mod files;
+mod unsent;
 pub mod watched;
 pub mod whole;
 
@@ -279,27 +280,6 @@ impl Copier {
                 .for_each(|range| push(&mut present, range));
         }
         Ok(self.found(&void, &present))
-    }
-
-    /// About how much a return of the running process `pid` would send. This resets no dirty bits.
-    pub(crate) fn bytes_for_home(&self, pid: i32, areas: &[Area]) -> io::Result<u64> {
-        let (map, mut bytes) = (Pagemap::open(pid)?, 0);
-        for area in areas.iter().filter(|it| it.is_program() && !it.shared) {
-            let (start, end) = (area.start, area.end);
-            let watched = match self.is_watched() && is_anonymous(area) {
-                true => map.written_and_present(start, end)?,
-                false => None,
-            };
-            bytes += total(&match watched {
-                Some((written, present)) => {
-                    let at_home = Vec::from_iter(within(&self.home, start, end));
-                    minus(&present, &minus(&at_home, &written))
-                }
-                None if is_anonymous(area) => map.ranges(start, end, Want::Contents)?,
-                None => map.ranges(start, end, Want::Own)?,
-            });
-        }
-        Ok(bytes)
     }
 
     /// What has changed, and has contents now.
