@@ -38,20 +38,18 @@ impl Control {
 
     pub(crate) fn queue_limited_return(&mut self) {
         if let Some(LimitedReturn { id, .. }) = self.limited_return.take() {
-            self.queue_request(MigrationRequest {
-                may_pre_copy: false,
-                ..MigrationRequest::by(Requester::Mosd(id), Target::Home, false)
-            });
+            let requester = Requester::MosdWithLimit(id);
+            self.queue_request(MigrationRequest::by(requester, Target::Home, false));
         }
     }
 
     /// Whether the event loop is about to stop the guest for such a return.
     pub(crate) fn has_queued_return(&self) -> bool {
-        (self.events.iter()).any(|it| matches!(it, ControlEvent::Migrate(it) if !it.may_pre_copy))
+        (self.events.iter()).any(|it| matches!(it, ControlEvent::Migrate(it) if !it.may_pre_copy()))
     }
 
     pub(super) fn queue_request(&mut self, request: MigrationRequest) {
-        if let Some(Requester::Mosd(id)) = request.requester {
+        if let Some(Requester::Mosd(id) | Requester::MosdWithLimit(id)) = request.requester {
             self.unanswered.insert(id, request.to);
         }
         self.events.push_back(ControlEvent::Migrate(request));
@@ -110,7 +108,9 @@ impl Control {
         let pid = self.home.pid;
         match request.requester {
             Some(Requester::Warden(id)) => self.send(&FromHost::Moved { pid, id, outcome }),
-            Some(Requester::Mosd(id)) if self.unanswered.remove(&id).is_some() => {
+            Some(Requester::Mosd(id) | Requester::MosdWithLimit(id))
+                if self.unanswered.remove(&id).is_some() =>
+            {
                 self.send_to_mosd(&ToMosd::Moved { id, outcome });
             }
             _ => {}
@@ -132,6 +132,8 @@ impl Control {
 pub enum Requester {
     Warden(u64),
     Mosd(u64),
+    /// See [`ReturnLimit`].
+    MosdWithLimit(u64),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -144,8 +146,6 @@ pub struct MigrationRequest {
     pub is_forced: bool,
     /// It is to stay only if the return really fails, and not on an estimate of home's memory.
     pub(crate) needs_attempt: bool,
-    /// Otherwise it stops at once, before it has more memory to send.
-    pub(crate) may_pre_copy: bool,
 }
 
 impl MigrationRequest {
@@ -155,7 +155,6 @@ impl MigrationRequest {
         may_wait: false,
         is_forced: true,
         needs_attempt: false,
-        may_pre_copy: true,
     };
     pub const TRY_HOME: Self = Self {
         is_forced: false,
@@ -166,6 +165,11 @@ impl MigrationRequest {
         ..Self::TRY_HOME
     };
 
+    /// Otherwise the guest stops at once, before it has more memory to send.
+    pub(crate) fn may_pre_copy(&self) -> bool {
+        !matches!(self.requester, Some(Requester::MosdWithLimit(_)))
+    }
+
     pub(super) fn by(requester: Requester, to: Target, may_wait: bool) -> Self {
         Self {
             requester: Some(requester),
@@ -173,7 +177,6 @@ impl MigrationRequest {
             may_wait,
             is_forced: false,
             needs_attempt: false,
-            may_pre_copy: true,
         }
     }
 }

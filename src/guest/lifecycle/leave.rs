@@ -57,7 +57,7 @@ impl Guest {
             !request.is_forced && self.ipc.mailboxes().delays_migration_until().is_some();
         if is_next || self.mm.is_in_post_copy() || awaits_peer || !task.try_unpatch()? {
             task.migration_mut().postpone(request);
-        } else if !(request.may_pre_copy
+        } else if !(request.may_pre_copy()
             && has_dirty_bits
             && should_pre_copy(task, &self.mm, request.to))
         {
