@@ -287,13 +287,16 @@ pub fn release() -> String {
 
 /// Whether this is Linux `major`.`minor` or a later one.
 pub fn is_at_least(major: u32, minor: u32) -> bool {
-    version(&release()) >= (major, minor)
+    version() >= [major, minor, 0]
 }
 
-fn version(release: &str) -> (u32, u32) {
-    let mut numbers = release.split(['.', '-']).map(|word| word.parse().ok());
-    let mut next = || numbers.next().flatten().unwrap_or(0);
-    (next(), next())
+pub(super) fn version() -> [u32; 3] {
+    parse_version(&release())
+}
+
+fn parse_version(release: &str) -> [u32; 3] {
+    let mut words = release.split(['.', '-', '+']);
+    [(); 3].map(|()| words.next().and_then(|it| it.parse().ok()).unwrap_or(0))
 }
 
 fn has_user_namespaces() -> bool {
@@ -312,9 +315,9 @@ mod tests {
 
     #[test]
     fn releases_are_read() {
-        assert_eq!(version("6.12.121+deb12-cloud-amd64"), (6, 12));
-        assert_eq!(version("7.2-rc1"), (7, 2));
-        assert_eq!(version(""), (0, 0));
+        assert_eq!(parse_version("6.12.121+deb12-cloud-amd64"), [6, 12, 121]);
+        assert_eq!(parse_version("7.2-rc1"), [7, 2, 0]);
+        assert_eq!(parse_version(""), [0, 0, 0]);
     }
 
     #[test]

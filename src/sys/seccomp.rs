@@ -1,6 +1,7 @@
 //! Filters of system calls: building them, installing them, and serving the listener of those that notify.
 
 pub(crate) mod addresses;
+mod replies;
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -214,13 +215,6 @@ pub fn can_wait_killable() -> bool {
     *SUPPORTED.get_or_init(|| accepts(INSTALL_FLAGS))
 }
 
-/// Whether a caller always gets the reply to a received notification. Before Linux 6.18, a signal that
-/// coincides with the reply can restart the syscall instead, even with [`can_wait_killable`].
-pub(crate) fn keeps_replies() -> bool {
-    static IS_FIXED: OnceLock<bool> = OnceLock::new();
-    *IS_FIXED.get_or_init(|| can_wait_killable() && abilities::is_at_least(6, 18))
-}
-
 /// The kernel validates the flags before it reads the program.
 fn accepts(flags: u64) -> bool {
     // SAFETY: the kernel reads the program from a null pointer, and fails.
@@ -352,6 +346,10 @@ impl Listener {
 
     /// Answers a notification; `false` when the caller is gone.
     pub fn send(&self, id: u64, response: Response) -> io::Result<bool> {
+        // Without a result, a repeated syscall is like one that was interrupted before it was received.
+        if response != Response::Continue && replies::may_be_discarded() {
+            replies::make_wait_killable(self, id);
+        }
         let (val, error, flags) = match response {
             Response::Value(val) => (val, 0, 0),
             Response::Error(errno) => (0, -errno, 0),

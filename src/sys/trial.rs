@@ -2,10 +2,12 @@
 
 use std::arch::asm;
 use std::io::Read;
+use std::os::fd::AsRawFd;
 use std::process::{Child, Stdio};
 
 use super::ids::Pid;
-use super::{mem, process, procfs, spawn};
+use super::seccomp::{self, Listener, Notification, Rule, Verdict};
+use super::{abi, mem, process, procfs, spawn, tracked};
 
 /// Makes a system call; the kernel's raw result.
 pub fn call(nr: u64, args: [u64; 6]) -> i64 {
@@ -130,4 +132,32 @@ pub(crate) fn count_reads(work: impl FnOnce()) -> usize {
     let before = count();
     work();
     count() - before
+}
+
+/// A child that waits in a notified getpid(2). It exits with 0 if that returns `expected`, by default the real pid.
+pub(crate) fn notified_getpid(expected: Option<i32>) -> (i32, Listener, Notification) {
+    let rule = Rule {
+        nr: abi::SYS_GETPID,
+        tests: Vec::new(),
+        verdict: Verdict::Notify,
+    };
+    let filter = seccomp::program(&[rule], Verdict::Allow, Verdict::Allow);
+    let pid = child(|| {
+        let own = process::pid();
+        process::set_no_new_privs().unwrap();
+        let listener = seccomp::install(&filter).unwrap();
+        // The parent reads the listener's fd from the arguments.
+        let fd = listener.as_raw_fd() as u64;
+        let result = call(abi::SYS_GETPID, [fd, 0, 0, 0, 0, 0]);
+        i32::from(result != i64::from(expected.unwrap_or(own)))
+    });
+    let fd = loop {
+        match tracked::waiting_call(pid).unwrap() {
+            Some((abi::SYS_GETPID, [fd, ..])) => break fd,
+            _ => std::thread::yield_now(),
+        }
+    };
+    let listener = Listener::from(tracked::copy_of_descriptor(pid, fd as i32).unwrap());
+    let call = listener.recv().unwrap().unwrap();
+    (pid, listener, call)
 }

@@ -1,7 +1,7 @@
 //! What recovery points cost, and that ordinary processes keep or regain their protection.
 
 use crate::support::scripts::{faulty, playground, with_all};
-use crate::support::{Scratch, require, source};
+use crate::support::{Scratch, source};
 
 /// `start CASE OPTION...` runs `keep.py` and migrates it. `survives` kills its node, and checks the result.
 const PRELUDE: &str = r#"
@@ -54,9 +54,6 @@ fn a_compiler_restarts_instead_of_saving_its_heap() {
 /// Once the deputy polls, its guest waits either in a notification or in a ptrace stop.
 #[test]
 fn a_syscall_without_a_point_is_intercepted_as_without_protection() {
-    if !mos::sys::abilities::is_at_least(6, 18) {
-        return require::report("Linux 6.18");
-    }
     let text = r#"
         mkfifo input; exec 7<>input
         is_polling() { grep -E '^(23|270) ' /proc/$p/syscall; }

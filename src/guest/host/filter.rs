@@ -127,14 +127,13 @@ fn equal(at: usize, equals: u32) -> Arg {
 /// Builds the BPF program. `clock` is the address from which the patched vDSO reads the process CPU
 /// clock.
 pub fn program(meta: &Meta, clock: Option<u64>) -> Vec<u8> {
-    program_for(meta, clock, false, false)
+    program_for(meta, clock, false)
 }
 
 /// The same for a host that may have to take recovery points, or to emulate the monotonic clocks.
 pub(crate) fn program_for(
     meta: &Meta,
     clock: Option<u64>,
-    takes_points: bool,
     emulates_clocks: bool,
 ) -> Vec<u8> {
     let mut rules = local_rules(meta, clock);
@@ -145,7 +144,7 @@ pub(crate) fn program_for(
     }
     // 32-bit syscalls are intercepted too, and force the process home.
     let [mut native, mut foreign] = [Verdict::Notify; 2];
-    if traced::is_enabled(takes_points) {
+    if traced::is_enabled() {
         [native, foreign] = SeccompStop::VERDICTS;
         rules.push(Rule {
             nr: PARK.0,

@@ -93,48 +93,23 @@ fn code_changed() -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use std::os::fd::AsRawFd;
-
     use super::*;
     use crate::sys::ptrace::EXITKILL;
-    use crate::sys::seccomp::{self, Rule, Verdict};
+    use crate::sys::seccomp;
     use crate::sys::status::EVENT_STOP;
-    use crate::sys::{process, tracked, trial};
+    use crate::sys::{process, trial};
 
-    /// A traced child that exits with 0 if its getpid(2) returns `expected`, by default the real pid.
-    /// It is stopped in that syscall.
+    /// A traced [`trial::notified_getpid`], which is stopped in its syscall.
     fn stopped_caller(expected: Option<i32>) -> (Pid, Listener, Notification) {
-        let rule = Rule {
-            nr: abi::SYS_GETPID,
-            tests: Vec::new(),
-            verdict: Verdict::Notify,
-        };
-        let filter = seccomp::program(&[rule], Verdict::Allow, Verdict::Allow);
-        let pid = trial::child(|| {
-            let own = process::pid();
-            process::set_no_new_privs().unwrap();
-            let listener = seccomp::install(&filter).unwrap();
-            // The parent reads the listener's fd from the arguments.
-            let fd = listener.as_raw_fd() as u64;
-            let result = trial::call(abi::SYS_GETPID, [fd, 0, 0, 0, 0, 0]);
-            i32::from(result != i64::from(expected.unwrap_or(own)))
-        });
-        let fd = loop {
-            match tracked::waiting_call(pid).unwrap() {
-                Some((abi::SYS_GETPID, [fd, ..])) => break fd,
-                _ => std::thread::yield_now(),
-            }
-        };
+        let (pid, listener, call) = trial::notified_getpid(expected);
         Running::seize(pid, EXITKILL).unwrap();
-        let listener = Listener::from(tracked::copy_of_descriptor(pid, fd as i32).unwrap());
-        let call = listener.recv().unwrap().unwrap();
         assert!(stop(&listener, Pid(pid), call.id).unwrap());
         (Pid(pid), listener, call)
     }
 
     #[test]
     fn a_stopped_caller_gets_its_result() {
-        if !seccomp::keeps_replies() {
+        if !seccomp::can_wait_killable() {
             return;
         }
         let (pid, _listener, call) = stopped_caller(Some(7));
@@ -145,7 +120,7 @@ mod tests {
 
     #[test]
     fn signals_and_interrupts_follow_a_restarted_syscall() {
-        if !seccomp::keeps_replies() {
+        if !seccomp::can_wait_killable() {
             return;
         }
         let (pid, listener, call) = stopped_caller(None);
@@ -166,7 +141,7 @@ mod tests {
 
     #[test]
     fn another_syscall_is_not_taken_for_the_restarted_one() {
-        if !seccomp::keeps_replies() {
+        if !seccomp::can_wait_killable() {
             return;
         }
         let (pid, listener, call) = stopped_caller(None);

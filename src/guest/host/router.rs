@@ -307,7 +307,7 @@ impl Host {
     fn register(&self, notification: &Notification) -> Option<Arc<Inbox>> {
         let (tid, mut registry) = (Pid(notification.pid), lock(&self.registry));
         let inbox = Arc::clone(registry.inboxes.get(&tid)?);
-        if self.takes_points && !traced::is_enabled(true) {
+        if self.takes_points && !traced::is_enabled() {
             (registry.callers).insert(tid, Caller::Notified(notification.id));
         }
         Some(inbox)
@@ -371,7 +371,7 @@ impl Host {
         nr: u64,
         args: [u64; 6],
     ) -> io::Result<u64> {
-        match traced::is_enabled(self.takes_points) {
+        match traced::is_enabled() {
             true => injector.call_traced(nr, args),
             false => injector.call_through(nr, args, &GuestListener(self, inbox)),
         }
@@ -389,7 +389,7 @@ impl Host {
     }
 
     fn notified(&self, notification: Notification) -> Syscall {
-        match traced::is_enabled(self.takes_points) {
+        match traced::is_enabled() {
             true => Syscall::new(notification, Origin::Park),
             false => Syscall::new(notification, Origin::Notification),
         }

@@ -26,12 +26,9 @@ pub const PARK: (u64, u64) = (0xfff, 0x006d_6f73);
 /// How often to check whether [`PARK`] was interrupted before its notification was received.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Whether a host intercepts with ptrace stops. One that `takes_points` must never repeat an effect,
-/// and so does wherever the kernel may drop a reply. The conversion of deadlines needs them on any kernel.
-pub fn is_enabled(takes_points: bool) -> bool {
-    takes_points && !seccomp::keeps_replies()
-        || filter::intercepts_clocks()
-        || !seccomp::can_wait_killable()
+/// Whether a host intercepts with ptrace stops. The conversion of deadlines needs them on any kernel.
+pub fn is_enabled() -> bool {
+    filter::intercepts_clocks() || !seccomp::can_wait_killable()
 }
 
 /// The syscall of a thread whose seccomp stop has just been reported.

@@ -80,10 +80,9 @@ fn receive_image(
                         return Err(io::Error::other(why));
                     }
                     image.program.check_altstacks()?;
-                    let takes_points = takes_points(offer, &image);
                     let emulates_clocks = !builder.has_home_clocks();
                     let built = builder.finish(|clock| {
-                        filter::program_for(&image, clock, takes_points, emulates_clocks)
+                        filter::program_for(&image, clock, emulates_clocks)
                     })?;
                     return Ok((*image, built, mail));
                 }
