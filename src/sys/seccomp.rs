@@ -346,10 +346,14 @@ impl Listener {
 
     /// Answers a notification; `false` when the caller is gone.
     pub fn send(&self, id: u64, response: Response) -> io::Result<bool> {
-        // Without a result, a repeated syscall is like one that was interrupted before it was received.
-        if response != Response::Continue && replies::may_be_discarded() {
-            replies::make_wait_killable(self, id);
+        match response {
+            // If this is discarded, the syscall is like one that was interrupted before it was received.
+            Response::Continue => self.send_at_once(id, response),
+            _ => self.send_reliably(id, response),
         }
+    }
+
+    fn send_at_once(&self, id: u64, response: Response) -> io::Result<bool> {
         let (val, error, flags) = match response {
             Response::Value(val) => (val, 0, 0),
             Response::Error(errno) => (0, -errno, 0),

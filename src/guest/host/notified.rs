@@ -129,7 +129,7 @@ mod tests {
         Running::inherited(pid.0).interrupt().unwrap();
         assert!(can_restart(pid).unwrap());
         let id = restart(pid, &call, &listener).unwrap();
-        assert!(listener.send(id, Response::Continue).unwrap());
+        assert!(listener.send_reliably(id, Response::Continue).unwrap());
         let next = || ptrace::wait_for(pid.0).unwrap();
         assert!(matches!(next(), Status::Event(EVENT_STOP, _)));
         assert_eq!(task().regs().unwrap().rax, pid.arg());

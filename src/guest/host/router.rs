@@ -442,7 +442,7 @@ impl Notified for GuestListener<'_> {
     }
 
     fn answer(&self, id: u64, response: Response) -> io::Result<()> {
-        self.0.listener.send(id, response).map(drop)
+        self.0.listener.send_reliably(id, response).map(drop)
     }
 }
 

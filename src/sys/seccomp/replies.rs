@@ -7,7 +7,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::sync::OnceLock;
 
-use super::{Listener, can_wait_killable};
+use super::{Listener, Response, can_wait_killable};
 use crate::sys::abilities;
 
 /// The stable series that have that commit, and the first release with it.
@@ -22,23 +22,32 @@ fn is_fixed([major, minor, patch]: [u32; 3]) -> bool {
 }
 
 /// Whether a reply needs [`make_wait_killable`] first.
-pub(super) fn may_be_discarded() -> bool {
+fn may_be_discarded() -> bool {
     static RESULT: OnceLock<bool> = OnceLock::new();
     *RESULT.get_or_init(|| can_wait_killable() && !is_fixed(abilities::version()))
 }
 
 /// Wakes the caller of notification `id` for an fd that it cannot install. It then waits killably.
-pub(super) fn make_wait_killable(listener: &Listener, id: u64) {
+fn make_wait_killable(listener: &Listener, id: u64) {
     // If the caller is gone, the reply reports that.
     while (listener.add_fd(id, listener.as_fd(), Some(INVALID_FD), false, false))
         .is_err_and(|error| error.kind() == io::ErrorKind::Interrupted)
     {}
 }
 
+impl Listener {
+    /// Like [`Listener::send`], but no signal can discard a `Continue` either.
+    pub(crate) fn send_reliably(&self, id: u64, response: Response) -> io::Result<bool> {
+        if may_be_discarded() {
+            make_wait_killable(self, id);
+        }
+        self.send_at_once(id, response)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sys::seccomp::Response;
     use crate::sys::status::Status;
     use crate::sys::{procfs, ptrace, trial};
 
@@ -56,7 +65,11 @@ mod tests {
             return;
         }
         let (pid, listener, call) = trial::notified_getpid(Some(7));
-        let count_fds = || std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count();
+        let count_fds = || {
+            std::fs::read_dir(format!("/proc/{pid}/fd"))
+                .unwrap()
+                .count()
+        };
         let next_sleep = || loop {
             match procfs::stat(pid).unwrap().state {
                 b'R' => std::thread::yield_now(),

@@ -66,8 +66,8 @@ impl Host {
         }
         match self.take_caller(call.tid()) {
             Some(Caller::Stopped(pid)) => ignore_esrch(self.resume_caller(pid, call, response)),
-            Some(Caller::Notified(id)) => self.listener.send(id, response).map(drop),
-            None => self.listener.send(call.id(), response).map(drop),
+            Some(Caller::Notified(id)) => self.listener.send_reliably(id, response).map(drop),
+            None => self.listener.send_reliably(call.id(), response).map(drop),
         }
     }
 
@@ -79,7 +79,7 @@ impl Host {
             None => {
                 let id = self.restart_caller(pid, call)?;
                 self.take_caller(tid);
-                self.listener.send(id, response).map(drop)
+                self.listener.send_reliably(id, response).map(drop)
             }
         }
     }
