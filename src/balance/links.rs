@@ -172,7 +172,7 @@ impl Links {
         MIGRATION_TRIPS * self.round_trip_s(node)
     }
 
-    /// Whether `node` is so slow to reach that a job should try it with one process, and not again after a return.
+    /// Whether `node` is so slow to reach that a job should cross the link only after a trial, and not after a return.
     pub(crate) fn is_costly(&self, node: Ipv4Addr) -> bool {
         START_TRIPS * self.round_trip_s(node) > NEGLIGIBLE_S
     }

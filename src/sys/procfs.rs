@@ -303,12 +303,7 @@ fn scheduled(pid: i32) -> io::Result<[u64; 3]> {
 ///
 /// Where the process is gone or is another user's.
 pub fn transfers(pid: i32) -> io::Result<(u64, u64)> {
-    reads_and_writes(pid).map(|([reads, writes], bytes)| (reads + writes, bytes))
-}
-
-/// The same with separate counts.
-pub(crate) fn reads_and_writes(pid: i32) -> io::Result<([u64; 2], u64)> {
-    io_counts(pid).map(|[calls, [read, written]]| (calls, read + written))
+    io_counts(pid).map(|[calls, bytes]| (calls.iter().sum(), bytes.iter().sum()))
 }
 
 /// The numbers of a process's reads and writes, and their bytes.

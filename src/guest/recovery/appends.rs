@@ -158,7 +158,7 @@ impl Appends {
     /// Returns false if the write needs a point after all.
     pub fn prepare_undo(&mut self, current: &mut Current, target: &Target) -> io::Result<bool> {
         let (is_clean, fd) = (!self.has(target), target.fd);
-        let request = warden::IsFollowed(fd, is_clean);
+        let request = warden::IsFollowed(fd, is_clean, current.fds().get(fd).is_exclusive);
         if target.unread_at.is_none() && current.deputy().call_warden(request)? == Ok(true) {
             return Ok(false);
         }

@@ -105,8 +105,9 @@ requests! {
     "mosfits", 0, PLAIN => FitsAtHome -> bool;
     /// Whether home supports `journal::Effect::Fork`.
     "mosforks", 0, PLAIN => RecoversForks -> bool;
-    /// Whether the job reads this file. It is clean if a recovery would not truncate it yet.
-    "mosfollowed", 0, HOLD => IsFollowed(fd: Fd = ARG, is_clean: bool = MODE) -> bool;
+    /// Whether the job reads this file. It is clean if a recovery would not truncate it yet, and
+    /// exclusive if no other process has its open file description.
+    "mosfollowed", 0, HOLD => IsFollowed(fd: Fd = ARG, is_clean: bool = MODE, is_exclusive: bool = PEAK) -> bool;
     /// Returns the part that the job's budget grants. A warden that answers has stubs and movers that
     /// know every record and reply.
     "mosbudget", 0, PLAIN => TakeBudget(cost: Cost = ARG, leaves_reserve: bool = MODE) -> Cost;

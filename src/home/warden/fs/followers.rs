@@ -5,6 +5,8 @@
 //!
 //! A read through a mapping causes no event. A mapping that still exists is found in `/proc`. One
 //! that is gone has left an open or a close, and a page fault in the reader.
+//!
+//! A [large](is_large) job is inspected only at a recovery. Every read, open or close is attributed to it.
 
 use std::collections::HashMap;
 use std::io;
@@ -25,6 +27,8 @@ use crate::sys::{procfs, tracked};
 const MEMORY: Duration = Duration::from_secs(60);
 /// For each process. This is more than it can extend between two points.
 const MAX_FILES: usize = 256;
+/// The most processes that are inspected for one write.
+const MAX_INSPECTED: usize = 32;
 
 /// Device and inode number.
 type FileId = (u64, u64);
@@ -40,11 +44,12 @@ pub(crate) struct Followers {
 struct Watch {
     id: i32,
     file: FileId,
-    /// The result of [`bytes_read`] when the watch began. `None` once the job is known to read.
+    /// The result of [`bytes_read`] when the watch began.
     baseline: Option<(usize, u64)>,
+    is_read_by_job: bool,
     read_at: Option<Instant>,
     /// The result of [`page_faults`] when the watch began.
-    faults: u64,
+    faults: Option<u64>,
     /// Since the file last had no data that a recovery would undo.
     opens: Opens,
     phase: Phase,
@@ -83,23 +88,31 @@ impl Watch {
     }
 
     fn is_read(&mut self, tree: &Tree, writer: Pid) -> bool {
-        if std::mem::take(&mut self.opens.has_any) && self.faults != page_faults(tree, writer) {
-            (self.baseline, self.read_at) = (None, Some(Instant::now()));
+        if std::mem::take(&mut self.opens.has_any)
+            && (self.faults.is_none() || self.faults != page_faults(tree, writer))
+        {
+            (self.is_read_by_job, self.read_at) = (true, Some(Instant::now()));
         }
-        if self.read_at.is_some() {
+        if self.read_at.is_some() && !self.is_read_by_job {
             let is_hidden = |Pid(pid)| tracked::carried(pid).is_err() && !tracked::ends(pid);
-            self.baseline.take_if(|it| {
-                *it != bytes_read(tree, writer) || others(tree, writer).any(is_hidden)
-            });
+            self.is_read_by_job = self.baseline.is_none()
+                || self.baseline != bytes_read(tree, writer)
+                || others(tree, writer).any(is_hidden);
         }
-        self.baseline.is_none()
+        self.is_read_by_job
     }
 }
 
 impl Followers {
     /// Whether writes to `fd` need points, as they do if the file cannot be watched. `is_clean` means
     /// that it has no data that a recovery would undo.
-    pub(crate) fn is_followed(&mut self, tree: &Tree, pid: Pid, fd: Fd, is_clean: bool) -> bool {
+    pub(crate) fn is_followed(
+        &mut self,
+        tree: &Tree,
+        (pid, fd): (Pid, Fd),
+        is_clean: bool,
+        is_exclusive: bool,
+    ) -> bool {
         self.read_events();
         let file = tracked::file_of(pid.0, fd.0);
         let events = WatchFlags::ACCESS
@@ -118,12 +131,13 @@ impl Followers {
             // Mappings take long to read, and those of an empty file can be left to a recovery.
             let has_data =
                 std::fs::metadata(procfs::fd_path(pid.0, fd.0)).is_ok_and(|it| it.len() > 0);
-            let is_open =
-                is_open_for_reading(tree, pid, file) || has_data && is_mapped(tree, pid, file);
+            let is_reader = |it| is_open_for_reading(it, file) || has_data && is_mapped(it, file);
+            let is_open = needs_search(tree, is_exclusive) && others(tree, pid).any(is_reader);
             Watch {
                 id,
                 file,
-                baseline: (!is_open).then(|| bytes_read(tree, pid)),
+                baseline: bytes_read(tree, pid),
+                is_read_by_job: is_open,
                 read_at: is_open.then(Instant::now),
                 faults: page_faults(tree, pid),
                 opens: Opens::default(),
@@ -140,11 +154,19 @@ impl Followers {
         is_read
     }
 
+    /// Whether the writer may close `fd` without a point. inotify can merge the events of two closes, so
+    /// that might hide a reader for which the job was not searched.
+    pub(crate) fn may_close(&self, pid: Pid, fd: Fd) -> bool {
+        let file = tracked::file_of(pid.0, fd.0).ok();
+        let mut watches = self.watches.get(&pid).into_iter().flatten();
+        !watches.any(|it| Some(it.file) == file && it.faults.is_none())
+    }
+
     /// Call before a recovery truncates `file`. Returns false if the job may have read its new data.
     pub(crate) fn may_truncate(&mut self, tree: &Tree, pid: Pid, file: &Append) -> bool {
         self.read_events();
         // A host of an earlier release asks for no watch.
-        if is_open_for_reading(tree, pid, file.id) || is_mapped(tree, pid, file.id) {
+        if others(tree, pid).any(|it| is_open_for_reading(it, file.id) || is_mapped(it, file.id)) {
             return false;
         }
         let mut watches = self.watches.get_mut(&pid).into_iter().flatten();
@@ -224,24 +246,33 @@ fn others(tree: &Tree, writer: Pid) -> impl Iterator<Item = Pid> {
         .filter(move |it| *it != writer)
 }
 
-/// The number of other processes, and what they and their reaped children have read.
-fn bytes_read(tree: &Tree, writer: Pid) -> (usize, u64) {
-    let counts = others(tree, writer).flat_map(|pid| tracked::carried(pid.0));
-    counts.fold((0, 0), |(count, sum), (read, _)| (count + 1, sum + read))
+/// Whether the job has too many processes to inspect them for a write.
+fn is_large(tree: &Tree) -> bool {
+    tree.iter().nth(MAX_INSPECTED).is_some()
 }
 
-fn is_open_for_reading(tree: &Tree, writer: Pid, file: FileId) -> bool {
-    others(tree, writer).any(|Pid(pid)| {
-        let is_readable = |(flags, _)| flags as i32 & libc::O_ACCMODE != libc::O_WRONLY;
-        procfs::descriptors(pid).into_iter().flatten().any(|fd| {
-            tracked::file_of(pid, fd).is_ok_and(|it| it == file)
-                && procfs::open_file(pid, fd).is_ok_and(is_readable)
-        })
+/// A reader that shares the writer's open file description could leave no event.
+pub(crate) fn needs_search(tree: &Tree, is_exclusive: bool) -> bool {
+    !is_exclusive || !is_large(tree)
+}
+
+/// The number of other processes, and what they and their reaped children have read.
+fn bytes_read(tree: &Tree, writer: Pid) -> Option<(usize, u64)> {
+    let counts = others(tree, writer).flat_map(|pid| tracked::carried(pid.0));
+    (!is_large(tree))
+        .then(|| counts.fold((0, 0), |(count, sum), (read, _)| (count + 1, sum + read)))
+}
+
+fn is_open_for_reading(Pid(pid): Pid, file: FileId) -> bool {
+    let is_readable = |(flags, _)| flags as i32 & libc::O_ACCMODE != libc::O_WRONLY;
+    procfs::descriptors(pid).into_iter().flatten().any(|fd| {
+        tracked::file_of(pid, fd).is_ok_and(|it| it == file)
+            && procfs::open_file(pid, fd).is_ok_and(is_readable)
     })
 }
 
 /// Those of the other processes and their reaped children.
-fn page_faults(tree: &Tree, writer: Pid) -> u64 {
+fn page_faults(tree: &Tree, writer: Pid) -> Option<u64> {
     let count = |pid: Pid| {
         let stat = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
         let stat = String::from_utf8_lossy(&stat);
@@ -249,10 +280,10 @@ fn page_faults(tree: &Tree, writer: Pid) -> u64 {
         let fields = stat.rsplit_once(')')?.1.split_whitespace().skip(7).take(4);
         Some(fields.flat_map(str::parse::<u64>).sum::<u64>())
     };
-    others(tree, writer).filter_map(count).sum()
+    (!is_large(tree)).then(|| others(tree, writer).filter_map(count).sum())
 }
 
-fn is_mapped(tree: &Tree, writer: Pid, file: FileId) -> bool {
+fn is_mapped(pid: Pid, file: FileId) -> bool {
     // On overlayfs and Btrfs, stat(2) gives another device, and other high bits of the inode number.
     let is_file = |map: &procfs::Mapping| {
         let is_other = |it: std::fs::Metadata| (it.dev(), it.ino()) != file;
@@ -261,5 +292,48 @@ fn is_mapped(tree: &Tree, writer: Pid, file: FileId) -> bool {
                 && !areas::is_common(&map.name)
                 && !std::fs::metadata(&map.name).is_ok_and(is_other)
     };
-    others(tree, writer).any(|pid| procfs::maps(pid.0).is_ok_and(|it| it.iter().any(is_file)))
+    procfs::maps(pid.0).is_ok_and(|it| it.iter().any(is_file))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsRawFd;
+    use std::process::{Command, Stdio};
+
+    use super::*;
+    use crate::sys::process;
+
+    #[test]
+    fn a_large_job_is_not_inspected_and_counts_as_every_reader() {
+        let cat = || Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+        let mut idle = Vec::from_iter((0..2 * MAX_INSPECTED).map(|_| cat()));
+        let (writer, thread) = (Pid(process::pid()), process::gettid());
+        let pids = idle.iter().map(|it| Pid(it.id() as i32));
+        let tree = Tree::with_processes(writer, pids);
+        let path = std::env::temp_dir().join(format!("mos-followers-{writer}"));
+        let file = std::fs::File::create(&path).unwrap();
+        let (mut followers, fd) = (Followers::default(), Fd(file.as_raw_fd()));
+        let mut is_followed = || followers.is_followed(&tree, (writer, fd), true, true);
+        let reads = || {
+            let io = std::fs::read_to_string(format!("/proc/self/task/{thread}/io")).unwrap();
+            let line = io.lines().find_map(|it| it.strip_prefix("syscr: "));
+            line.unwrap().parse::<usize>().unwrap()
+        };
+        let (before, is_followed_at_first) = (reads(), is_followed());
+        let cost = reads() - before;
+        std::fs::write(&path, "data").unwrap();
+        std::fs::read(&path).unwrap();
+        let results = [
+            is_followed_at_first,
+            is_followed(),
+            followers.may_close(writer, fd),
+        ];
+        std::fs::remove_file(&path).unwrap();
+        for child in &mut idle {
+            child.kill().unwrap();
+            child.wait().unwrap();
+        }
+        assert_eq!(results, [false, true, false]);
+        assert!(cost < MAX_INSPECTED, "{cost} reads");
+    }
 }

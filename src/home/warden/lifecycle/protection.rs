@@ -48,7 +48,10 @@ impl Warden {
                 let summary = self.summary.as_mut().filter(|it| it.is_explicit());
                 summary.map(|it| it.protection.add(usage)).is_some().pack()
             }
-            ReopenFlags(fd) => reopen_flags(pid, fd.0).map_or(-1, i64::from).pack(),
+            ReopenFlags(fd) => {
+                let flags = reopen_flags(pid, fd.0).filter(|_| self.followers.may_close(pid, fd));
+                flags.map_or(-1, i64::from).pack()
+            }
             IsJobTerminal(id) => self.tree.stderr().is_terminal_session(id as i32).pack(),
             JournalMayGrow(fd) => {
                 let room = || self.memory.room(&self.tree, pid);

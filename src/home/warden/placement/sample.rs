@@ -173,8 +173,8 @@ impl Sample {
 
     /// The kernel counts only reads and writes. Other syscalls are estimated from system time.
     fn count_syscalls(&mut self, pid: Pid) {
-        let (Ok(([reads, writes], bytes)), Ok(stat)) =
-            (procfs::reads_and_writes(pid.0), procfs::stat(pid.0))
+        let (Ok([[reads, writes], bytes]), Ok(stat)) =
+            (procfs::io_counts(pid.0), procfs::stat(pid.0))
         else {
             return;
         };
@@ -190,7 +190,8 @@ impl Sample {
         } else {
             0.0
         };
-        (self.latest.calls, self.latest.bytes) = (others.max(calls as f64), bytes as f64);
+        let bytes = bytes.iter().sum::<u64>() as f64;
+        (self.latest.calls, self.latest.bytes) = (others.max(calls as f64), bytes);
     }
 
     pub fn used(&self) -> Used {

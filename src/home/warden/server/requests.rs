@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStringExt;
 
 use crate::config::Disabled;
 use crate::home::warden::cputime::HostQuery;
-use crate::home::warden::fs::may_lend;
+use crate::home::warden::fs::{followers, may_lend};
 use crate::home::warden::ipc::{Streams, duplicate_peer};
 use crate::home::warden::lifecycle::Reporter;
 use crate::home::warden::link::{nodes, response};
@@ -129,9 +129,14 @@ impl Warden {
                 let file = self.create_journal(pid);
                 self.return_file(call, file)
             }
-            IsFollowed(fd, is_clean) => {
-                self.refresh_active();
-                reply(self.followers.is_followed(&self.tree, pid, fd, is_clean))
+            IsFollowed(fd, is_clean, is_exclusive) => {
+                if followers::needs_search(&self.tree, is_exclusive) {
+                    self.refresh_active();
+                }
+                reply(
+                    self.followers
+                        .is_followed(&self.tree, (pid, fd), is_clean, is_exclusive),
+                )
             }
             _ => (self.on_journal_request(pid, request)).map_or(Response::Continue, reply),
         }

@@ -330,23 +330,32 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 mod tests {
     use super::*;
 
+    impl Tree {
+        pub(crate) fn with_processes(root: Pid, others: impl IntoIterator<Item = Pid>) -> Tree {
+            let job = JobInfo {
+                id: 1,
+                root,
+                filters: 0,
+                home: Ipv4Addr::LOCALHOST,
+                cpu: Cpu::default(),
+                portable: None,
+            };
+            let record = crate::sys::unix::memfd(c"sessions").unwrap();
+            let sessions = Sessions::new(record, Vec::new(), &Settings::default()).unwrap();
+            let mut tree = Tree::new(job, sessions, Stderr::default());
+            for pid in [root].into_iter().chain(others) {
+                tree.add(pid, Settings::default());
+            }
+            tree
+        }
+    }
+
     #[test]
     fn a_late_notification_neither_replaces_an_entry_nor_repeats_a_loss() {
         let mut sleep = std::process::Command::new("sleep");
         let mut child = sleep.arg("1000").spawn().unwrap();
         let (pid, settings) = (Pid(child.id() as i32), Settings::default());
-        let job = JobInfo {
-            id: 1,
-            root: pid,
-            filters: 0,
-            home: Ipv4Addr::LOCALHOST,
-            cpu: Cpu::default(),
-            portable: None,
-        };
-        let record = crate::sys::unix::memfd(c"sessions").unwrap();
-        let sessions = Sessions::new(record, Vec::new(), &settings).unwrap();
-        let mut tree = Tree::new(job, sessions, Stderr::default());
-        tree.add(pid, settings.clone());
+        let mut tree = Tree::with_processes(pid, []);
         let reports = [tree.mark_lost(pid), tree.mark_lost(pid)];
         child.kill().unwrap();
         while tree.is_alive(pid) {
