@@ -2,6 +2,9 @@
 //! comes from. So a call of the program is led here: with a permit it is made here, and without one where it was, from where it is notified.
 
 use std::arch::global_asm;
+use std::ops::Range;
+
+use super::ids::Fd;
 
 /// How many permits there are. The last is that of waits; descriptors below its number can have one.
 pub const PERMITS: usize = 1024;
@@ -26,6 +29,9 @@ unsafe extern "C" {
     static mos_bypass_called: u8;
     static mos_bypass_data: u8;
     static mos_bypass_end: u8;
+    static mos_buffered_begin: u8;
+    static mos_buffered_called: u8;
+    static mos_buffered_data: u8;
 }
 
 global_asm!(
@@ -98,4 +104,30 @@ pub fn code(displaced: &[u8], call: u64, permits: u64, lane: u64) -> Vec<u8> {
             .concat(),
     );
     code
+}
+
+/// Like [`code`], but it makes only writes to `fd` from `sources`, within the permit at address `permit`.
+/// It is shorter than [`len`]. Also returns what [`called`] does.
+pub(crate) fn code_for_buffer(
+    (displaced, call): (&[u8], u64),
+    (fd, permit): (Fd, u64),
+    sources: &Range<u64>,
+) -> (Vec<u8>, usize) {
+    let begin = &raw const mos_buffered_begin;
+    let [called, data] = [&raw const mos_buffered_called, &raw const mos_buffered_data]
+        .map(|it| it as usize - begin as usize);
+    // SAFETY: the symbols bound one piece of code in this binary's text, which is never written.
+    let mut code = unsafe { std::slice::from_raw_parts(begin, data) }.to_vec();
+    code[..DISPLACED][..displaced.len()].copy_from_slice(displaced);
+    let words = [
+        call,
+        call + CALL_LEN,
+        permit,
+        fd.arg(),
+        sources.start,
+        sources.end,
+    ];
+    code.extend(words.map(u64::to_le_bytes).concat());
+    debug_assert!(code.len() <= len());
+    (code, called)
 }

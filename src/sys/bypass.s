@@ -83,3 +83,48 @@ mos_bypass_data:
     .quad 0
 mos_bypass_end:
     .popsection
+
+/* The same for writes to one fd from one range of addresses, while its permit has room. */
+    .pushsection .text.mos_buffered, "ax", @progbits
+    .globl mos_buffered_begin, mos_buffered_called, mos_buffered_data
+    .balign 16
+mos_buffered_begin:
+    .fill {displaced}, 1, 0x90
+    cmp rax, {write}
+    jne 9f
+    cmp edi, dword ptr [rip + .Lbuffered_fd]
+    jne 9f
+    cmp rsi, [rip + .Lbuffered_start]
+    jb 9f
+    mov r11, rsi
+    add r11, rdx
+    jc 9f
+    cmp r11, [rip + .Lbuffered_end]
+    ja 9f
+    mov rcx, [rip + .Lbuffered_permit]
+    mov r11, [rcx]
+    add r11, rdx
+    jc 9f
+    cmp r11, [rcx + 8]
+    jae 9f
+    mov [rcx], r11
+    syscall
+mos_buffered_called:
+    jmp qword ptr [rip + .Lbuffered_behind]
+9:  jmp qword ptr [rip + .Lbuffered_call]
+
+    .balign 8
+mos_buffered_data:
+.Lbuffered_call:
+    .quad 0
+.Lbuffered_behind:
+    .quad 0
+.Lbuffered_permit:
+    .quad 0
+.Lbuffered_fd:
+    .quad 0
+.Lbuffered_start:
+    .quad 0
+.Lbuffered_end:
+    .quad 0
+    .popsection

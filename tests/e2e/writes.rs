@@ -159,6 +159,21 @@ fn protected_output_needs_few_requests() {
     needs_few_requests("--survive", "lines:300");
 }
 
+/// The timer ends most bursts, and the migrations the others.
+#[test]
+fn buffered_writes_to_an_inherited_file_are_complete() {
+    run(r#"
+        rows='use Time::HiRes "ualarm"; $SIG{ALRM} = sub {}; ualarm 7e3, 7e3;
+            for (1 .. 40000) {
+                syswrite STDOUT, "$_\n" or die $!;
+                syscall 2, my $path = "/proc/self/migrate", 0101, 2 + $_ / 5000 % 2 unless $_ % 5000;
+            }
+            ualarm 0'
+        mosrun -L -2 perl -e "$rows" >out && seq 40000 | cmp - out || fail "status $?"
+        has_buffered
+        "#);
+}
+
 #[test]
 fn records_of_several_processes_stay_whole() {
     run(r#"
@@ -298,10 +313,11 @@ fn a_protected_process_gets_the_error_of_a_late_failure() {
 #[test]
 fn a_protected_writer_survives_its_node() {
     run(r#"
-        $w records 40000 -; mv out expected; rmdir done
-        mosrun --survive -l -2 $w records 40000 - & p=$!
+        $w records 100000 -; mv out expected; rmdir done
+        mosrun --survive -l -2 $w records 100000 - & p=$!
         until_ok has_size 200000; node_dies
         wait $p && cmp expected out || fail "status $?"
         [ $(batches) -gt 1 ] || fail "nothing was deferred"
+        has_buffered
         "#);
 }

@@ -20,12 +20,12 @@ fn readers_see_all_that_they_are_told_of() {
 #[test]
 fn a_killed_writer_leaves_a_prefix_or_is_recovered() {
     let script = r#"
-        $w records 12000 -; mv out expected
+        $w records 40000 -; mv out expected
         kill_at_home() { kill -9 $p; }
         migrate() { mosmigrate --wait $p 3; mosmigrate --wait $p home; }
         for round in $(seq 5); do for case in kill_at_home:-L node_dies:-L node_dies:--survive migrate:-L; do
             rm -rf out done
-            mosrun ${case#*:} -2 $w records 12000 - 2>errors & p=$!
+            mosrun ${case#*:} -2 $w records 40000 - 2>errors & p=$!
             until_ok has_size $((RANDOM * 20 + 1)); ${case%:*}; wait $p; status=$?
             if [ $status = 0 ]; then
                 cmp expected out || fail "$case: wrong contents"

@@ -125,8 +125,8 @@ impl Guest {
             self.watch_at(),
         ];
         let deadline = timers.into_iter().flatten().fold(report_at, Instant::min);
-        let timeout = match self.fastpath.timeout() {
-            // Sockets are reclaimed before any other timer is due.
+        let timeout = match self.fastpath.timeout().or(self.fs.burst_timeout()) {
+            // Sockets are reclaimed, and bursts end, before any other timer is due.
             Some(timeout) if !task.has_buffered_frame() => timeout,
             _ => task.timeout(self.ipc.deadline(task, deadline)),
         };
@@ -233,6 +233,8 @@ impl Guest {
             return current.thread_mut().on_syscall_exit();
         }
         ignore_esrch(self.fastpath.on_stop(current, status, &self.ipc))?;
+        self.end_write_burst(index)?;
+        let current = &mut self.task.current(index);
         let tid = current.tid().0;
         match status {
             Status::SignalStop(signo) => {
@@ -374,6 +376,8 @@ impl Guest {
         self.fastpath.run_timers(&mut self.task, &self.ipc)?;
         if self.fastpath.is_active() {
             return Ok(());
+        } else if self.fs.burst_timeout().is_some() {
+            return self.fs.run_burst_timers(&mut self.task);
         }
         if let Some(request) = self.ipc.streams().end_idle(&mut self.task)? {
             self.request_migration(request)?;

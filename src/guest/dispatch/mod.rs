@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use crate::guest::control::loss;
 use crate::guest::lifecycle::{Arrival, fork_server};
-use crate::guest::task::{Ending, Task};
+use crate::guest::task::{Ending, Task, ThreadIndex};
 use crate::guest::{Guest, lifecycle};
 use crate::sys::missing::Device;
 use crate::sys::tracked;
@@ -72,6 +72,7 @@ pub fn serve(mut guest: Guest) -> io::Result<Ending> {
         let ending = guest.event_loop();
         if let Some(cause) = cause_of_loss(&guest.task, &ending) {
             // The last lines of a log may explain the loss.
+            let _ = guest.end_write_burst(ThreadIndex::FIRST);
             let _ = guest.task.finish_writes();
             // Home notices the loss in any case.
             let _ = loss::report(&guest.task.shared_control(), cause);

@@ -59,6 +59,7 @@ impl Guest {
 
     /// For load balancing, a syscall counts only if it has needed a request to home.
     fn dispatch(&mut self, index: ThreadIndex, call: &Syscall) -> io::Result<()> {
+        self.end_write_burst(index)?;
         let before = self.task.current(index).deputy().requests;
         let action = self.route(index, call)?;
         // A postponed syscall is counted later, and IPC only polls at home.
@@ -258,7 +259,7 @@ impl Guest {
         Ok(Action::Pending)
     }
 
-    /// Sockets are not delegated during post-copy.
+    /// Sockets are not delegated, and writes not buffered, during post-copy.
     fn delegation_deadline(&self) -> Instant {
         match self.mm.is_in_post_copy() {
             true => Instant::now(),
@@ -313,7 +314,7 @@ impl Guest {
                 self.cpu.on_forward();
                 let deferred = self.fs.on_request(current, call, &mut request);
                 match current.unless_disconnected(deferred)? {
-                    Some(Some(result)) => return self.complete(index, call, result),
+                    Some(Some(result)) => return self.complete_deferred(index, call, result),
                     Some(None) => {}
                     None => return Ok(Action::Pending),
                 }
@@ -325,6 +326,31 @@ impl Guest {
             Plan::GoHome(why) => Ok(Action::GoHome(why)),
             Plan::Host(kind) => self.host_syscall(index, call, kind),
         }
+    }
+
+    fn complete_deferred(
+        &mut self,
+        index: ThreadIndex,
+        call: &Syscall,
+        result: i64,
+    ) -> io::Result<Action> {
+        let action = self.complete(index, call, result)?;
+        if matches!(action, Action::ReplyCheckingFds(_)) {
+            let timers = self.protection_deadline().into_iter();
+            let deadline = timers.fold(self.delegation_deadline(), Instant::min);
+            (self.fs).begin_burst(&mut self.task.current(index), call, deadline);
+        }
+        Ok(action)
+    }
+
+    /// Must precede anything else that is done for a syscall or a stop.
+    pub(super) fn end_write_burst(&mut self, index: ThreadIndex) -> io::Result<()> {
+        if let Some((fd, len)) = self.fs.end_burst(&mut self.task.current(index))?
+            && let Some(protection) = &mut self.protection
+        {
+            protection.on_longer_write(fd, len);
+        }
+        Ok(())
     }
 
     /// The syscalls of the host class.

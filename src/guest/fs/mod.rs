@@ -14,8 +14,10 @@ mod file;
 mod outputs;
 mod private;
 mod proc_files;
+mod write_buffer;
 
 use std::io;
+use std::time::{Duration, Instant};
 
 use crate::guest::cputime::CpuAccount;
 use crate::guest::fs::cache::FileCache;
@@ -23,6 +25,7 @@ use crate::guest::fs::file::{Context, FileOp, OpenFiles};
 use crate::guest::fs::outputs::Outputs;
 use crate::guest::fs::private::PrivateFiles;
 use crate::guest::fs::proc_files::ProcFiles;
+use crate::guest::fs::write_buffer::WriteBuffer;
 use crate::guest::host::Syscall;
 use crate::guest::mm::{CachedStat, FileMaps, mapped_fd};
 use crate::guest::task::{Action, Current, Descriptor, Forwarded, Server, Task, ignore_disconnect};
@@ -39,6 +42,7 @@ pub struct Files {
     open: OpenFiles,
     cache: FileCache,
     outputs: Outputs,
+    buffer: WriteBuffer,
     private: PrivateFiles,
 }
 
@@ -55,6 +59,7 @@ impl Files {
             open: OpenFiles::default(),
             cache,
             outputs: Outputs::default(),
+            buffer: WriteBuffer::default(),
             private: PrivateFiles::default(),
         }
     }
@@ -197,6 +202,33 @@ impl Files {
             self.before_forward(current, call);
         }
         Ok(result)
+    }
+
+    /// Call before the reply to a syscall that was deferred. The guest may then buffer further writes until `deadline`.
+    pub(crate) fn begin_burst(&mut self, current: &mut Current, call: &Syscall, deadline: Instant) {
+        if let Some(first) = self.outputs.as_mergeable(call) {
+            self.buffer.begin(current, (call, first), deadline);
+        }
+    }
+
+    /// Queues the writes that the guest has buffered. Returns their fd and bytes.
+    pub(crate) fn end_burst(&mut self, current: &mut Current) -> io::Result<Option<(Fd, u64)>> {
+        let Some((first, data)) = self.buffer.end(current)?.filter(|it| !it.1.is_empty()) else {
+            return Ok(None);
+        };
+        let state = &mut self.open.get_or_add(current, first.fd).state;
+        ignore_disconnect(self.outputs.extend(current, (first, state), &data))?;
+        Ok(Some((first.fd, data.len() as u64)))
+    }
+
+    /// `None` unless the guest is buffering writes.
+    pub(crate) fn burst_timeout(&self) -> Option<Duration> {
+        self.buffer.timeout()
+    }
+
+    pub(crate) fn run_burst_timers(&mut self, task: &mut Task) -> io::Result<()> {
+        self.buffer.run_timer(task)?;
+        task.advance_writes()
     }
 
     /// Stores the output of a reply in the guest, and returns the result.

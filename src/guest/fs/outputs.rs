@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::OFlags;
 
 use super::file::{Context, FileOp, FileType, OpenFiles, Source, State, Validity};
+use super::write_buffer::Mergeable;
 use crate::config::Optimization;
 use crate::guest::forward;
 use crate::guest::host::Syscall;
@@ -31,6 +32,8 @@ const LIFETIME: Duration = Duration::from_millis(250);
 /// All supported filesystems allow files of this size.
 const MAX_OFFSET: u64 = 16 << 30;
 const MAX_FILES: usize = 256;
+/// After this many writes with an offset that may be shared, and at each doubling, the warden is asked.
+const MIN_UNMERGED: u64 = 256;
 
 /// The backing of such a file.
 pub(crate) struct OutputFile {
@@ -64,6 +67,10 @@ pub(crate) struct Outputs {
     version: Option<Version>,
     /// The ID of the last write that was deferred.
     deferred_id: Option<u64>,
+    /// That write, if it has left the offset at its end, and no other process shares that.
+    mergeable: Option<Mergeable>,
+    /// The deferred writes whose offset may be shared.
+    unmerged: u64,
     /// The writes to files since the last syscall that has discarded the states.
     recent_writes: u32,
     /// The ID of the syscall that has asked for a state, and that state.
@@ -182,6 +189,12 @@ impl Outputs {
                 if self.defer(current, (fd, state), Output::Write(write))? {
                     current.load().count_bytes(data.len());
                     self.deferred_id = Some(call.id());
+                    self.mergeable =
+                        (call.nr == abi::SYS_WRITE && write.may_merge).then_some(Mergeable {
+                            fd,
+                            counted_by: write.counted_by,
+                        });
+                    self.count_unmerged(current, fd)?;
                     return Ok(Some(data.len() as i64));
                 }
             }
@@ -191,6 +204,56 @@ impl Outputs {
             self.asked = Some((call.id(), None));
         }
         Ok(None)
+    }
+
+    /// The file may have been inherited, or opened before a migration.
+    fn count_unmerged(&mut self, current: &mut Current, fd: Fd) -> io::Result<()> {
+        if current.fds().get(fd).is_exclusive {
+            return Ok(());
+        }
+        self.unmerged += 1;
+        let is_due = self.unmerged >= MIN_UNMERGED && self.unmerged.is_power_of_two();
+        if is_due && current.owns_offset(fd)? {
+            // The next write gets the offset.
+            self.clear();
+            self.unmerged = 0;
+        }
+        Ok(())
+    }
+
+    pub(super) fn as_mergeable(&self, call: &Syscall) -> Option<Mergeable> {
+        (self.mergeable).filter(|it| self.deferred_id == Some(call.id()) && self.has(it.fd))
+    }
+
+    /// Queues data that the guest has already written behind `first`.
+    pub(super) fn extend(
+        &mut self,
+        current: &mut Current,
+        (first, state): (Mergeable, &mut State),
+        data: &[u8],
+    ) -> io::Result<()> {
+        state.offset = state.offset.map(|it| it + data.len() as u64);
+        (state.status, self.has_deferred) = (None, true);
+        current.load().count_bytes(data.len());
+        let area = forward::extend_staging(current, AREA as u64)?;
+        let (capacity, flags) = (
+            area.map_or(MAX_INLINE, |_| MAX_BATCH),
+            current.program_flag(),
+        );
+        for data in data.chunks(capacity / 4) {
+            let deputy = current.deputy();
+            if deputy.queue().size() + WRITE_OVERHEAD + data.len() > capacity {
+                deputy.send_writes()?;
+            }
+            let write = Write {
+                data,
+                offset: None,
+                counted_by: first.counted_by,
+                may_merge: true,
+            };
+            deputy.output_later((first.fd, Output::Write(write)), flags, area)?;
+        }
+        Ok(())
     }
 
     fn wants_state(&self, current: &Current, call: &Syscall) -> bool {

@@ -131,11 +131,7 @@ pub fn program(meta: &Meta, clock: Option<u64>) -> Vec<u8> {
 }
 
 /// The same for a host that may have to take recovery points, or to emulate the monotonic clocks.
-pub(crate) fn program_for(
-    meta: &Meta,
-    clock: Option<u64>,
-    emulates_clocks: bool,
-) -> Vec<u8> {
+pub(crate) fn program_for(meta: &Meta, clock: Option<u64>, emulates_clocks: bool) -> Vec<u8> {
     let mut rules = local_rules(meta, clock);
     RULES.get_or_init(|| rules.clone());
     INTERCEPTS_CLOCKS.get_or_init(|| emulates_clocks);
@@ -251,7 +247,7 @@ fn local_rules(meta: &Meta, clock: Option<u64>) -> Vec<Rule> {
         ..0,
         [sends]
             .into_iter()
-            .chain([abi::SYS_RECVFROM, abi::SYS_SENDFILE].map(from_host_page)),
+            .chain([abi::SYS_RECVFROM, abi::SYS_SENDFILE, abi::SYS_WRITE].map(from_host_page)),
     );
     if meta.seat.private {
         rules.splice(..0, bypass::CALLS.map(from_host_page));

@@ -81,9 +81,8 @@ fn receive_image(
                     }
                     image.program.check_altstacks()?;
                     let emulates_clocks = !builder.has_home_clocks();
-                    let built = builder.finish(|clock| {
-                        filter::program_for(&image, clock, emulates_clocks)
-                    })?;
+                    let built = builder
+                        .finish(|clock| filter::program_for(&image, clock, emulates_clocks))?;
                     return Ok((*image, built, mail));
                 }
                 restored = Some((builder, image));

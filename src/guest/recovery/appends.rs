@@ -192,6 +192,13 @@ impl Appends {
         rollback::restore_offset(current, target.fd, target.offset)
     }
 
+    pub(crate) fn on_longer_write(&mut self, fd: Fd, len: u64) {
+        if let Some(last) = self.last.iter_mut().find(|it| it.fd == fd) {
+            last.len += len;
+            self.history.entry(last.id).or_default().expected_size = Some(last.size + last.len);
+        }
+    }
+
     fn save_table(&self, current: &mut Current) -> io::Result<bool> {
         let table = self.since_point.encode();
         Ok(current.deputy().write_journal(&table, APPENDS)?.is_ok())

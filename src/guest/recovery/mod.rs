@@ -343,6 +343,11 @@ impl Protection {
         Ok(true)
     }
 
+    /// The last write to `fd` has gained `len` bytes.
+    pub(crate) fn on_longer_write(&mut self, fd: Fd, len: u64) {
+        self.appends.on_longer_write(fd, len);
+    }
+
     /// Whether to take an optional point. After a recovery, a signal must find its handler installed,
     /// or be blocked.
     pub fn has_new_signal_state(&self, task: &Task) -> bool {

@@ -251,10 +251,14 @@ impl Current<'_> {
     pub fn may_patch(&self) -> bool {
         let is_safe = |thread: &Thread| thread.tid() == self.tid() || thread.forwarded().is_some();
         self.threads.iter().all(is_safe)
-            && !self.is_vfork_child()
-            && !self.program().code_is_fixed
+            && self.owns_code()
             && self.forwarded_maps.is_empty()
             && !self.has_watched_copies()
+    }
+
+    /// Whether its code can be changed, and no other process shares it.
+    pub(crate) fn owns_code(&self) -> bool {
+        !self.is_vfork_child() && !self.program().code_is_fixed
     }
 
     /// Executes a syscall in the stopped thread. The filter must allow it from the host's page.

@@ -76,6 +76,19 @@ impl ForwardedMaps {
         self.overlaps(address, 1)
     }
 
+    /// The addresses between the mappings on either side of `address`.
+    pub(crate) fn gap_around(&self, address: u64) -> Range<u64> {
+        let next = self
+            .mappings
+            .partition_point(|it| it.range.start <= address);
+        let start = self.mappings[..next].last().map_or(0, |it| it.range.end);
+        start
+            ..self
+                .mappings
+                .get(next)
+                .map_or(u64::MAX, |it| it.range.start)
+    }
+
     pub fn overlaps(&self, start: u64, len: u64) -> bool {
         !self.indices(start, len).is_empty()
     }

@@ -5,6 +5,7 @@
 //! frame, child or image therefore contains them.
 
 use std::io;
+use std::ops::Range;
 
 use crate::config::Optimization;
 use crate::guest::host::Syscall;
@@ -25,11 +26,17 @@ const SEARCH_DISTANCE: u64 = 2 * PAGE;
 /// After this many failures, no further site is tried.
 const MAX_UNPATCHABLE: usize = 32;
 
+fn permit_address(stub: u64, fd: Fd) -> u64 {
+    stub + PERMITS + fd.arg() * PERMIT_LEN as u64
+}
+
 #[derive(Debug, Default)]
 pub struct Patches {
     tid: Option<Pid>,
     stub: u64,
     trampolines: Vec<Trampoline>,
+    /// The offset in their code at which the syscall has been made.
+    called: usize,
     unpatchable: Vec<u64>,
     permitted: Vec<Fd>,
     /// Syscalls that could have used a patch since the last removal.
@@ -63,14 +70,45 @@ impl Patches {
         {
             return true;
         }
-        if self.unpatchable.contains(&site)
-            || self.missed < THRESHOLD
-            || self.unpatchable.len() >= MAX_UNPATCHABLE
-        {
+        let (permits, lane) = (stub + PERMITS, stub + lane::CODE);
+        let code = |displaced: &[u8]| {
+            (
+                bypass::code(displaced, site, permits, lane),
+                bypass::called(),
+            )
+        };
+        self.missed >= THRESHOLD && self.install((stub, call), code)
+    }
+
+    /// Patches the site of a `write`, if possible. The guest then writes up to `room` bytes from `sources` to its own
+    /// fd of that number. No other site may be patched until the removal.
+    pub(crate) fn patch_for_buffer(
+        &mut self,
+        (stub, call): (u64, &Syscall),
+        room: u64,
+        sources: Range<u64>,
+    ) -> io::Result<()> {
+        let (fd, site) = (call.fd(), call.ip().wrapping_sub(CALL_LEN));
+        let permit = (fd, permit_address(stub, fd));
+        let code = |displaced: &[u8]| bypass::code_for_buffer((displaced, site), permit, &sources);
+        match (0..bypass::WAITS).contains(&fd.0) && self.install((stub, call), code) {
+            true => self.permit(fd, Permit { position: 0, room }),
+            false => Ok(()),
+        }
+    }
+
+    /// `code` takes the instruction that the jump displaces, and also returns the offset for `called`.
+    fn install(
+        &mut self,
+        (stub, call): (u64, &Syscall),
+        code: impl FnOnce(&[u8]) -> (Vec<u8>, usize),
+    ) -> bool {
+        let site = call.ip().wrapping_sub(CALL_LEN);
+        if self.unpatchable.contains(&site) || self.unpatchable.len() >= MAX_UNPATCHABLE {
             return false;
         }
         (self.tid, self.stub) = (Some(call.tid()), stub);
-        let Ok(Some((trampoline, memory))) = self.prepare(site, call.nr) else {
+        let Ok(Some((trampoline, memory))) = self.prepare((site, call.nr), code) else {
             self.unpatchable.push(site);
             return false;
         };
@@ -85,7 +123,11 @@ impl Patches {
     }
 
     /// Writes the code to which a site will jump.
-    fn prepare(&self, site: u64, nr: u64) -> io::Result<Option<(Trampoline, ProcMem)>> {
+    fn prepare(
+        &mut self,
+        (site, nr): (u64, u64),
+        make_code: impl FnOnce(&[u8]) -> (Vec<u8>, usize),
+    ) -> io::Result<Option<(Trampoline, ProcMem)>> {
         let target = self.code_of(self.trampolines.len());
         // Generated code may be moved or changed.
         let is_fixed = |map: &procfs::Mapping| {
@@ -106,12 +148,10 @@ impl Patches {
             return Ok(None);
         };
         let memory = ProcMem::open(self.raw_tid()?)?;
-        let (permits, lane) = (self.stub + PERMITS, self.stub + lane::CODE);
-        memory.write_all(
-            target,
-            &bypass::code(&trampoline.first().original, site, permits, lane),
-        )?;
-        memory.write_all(lane, lane::code())?;
+        let (code, called) = make_code(&trampoline.first().original);
+        memory.write_all(target, &code)?;
+        memory.write_all(self.stub + lane::CODE, lane::code())?;
+        self.called = called;
         Ok(Some((trampoline, memory)))
     }
 
@@ -159,18 +199,14 @@ impl Patches {
     }
 
     fn store(&self, fd: Fd, permit: &[u8]) -> io::Result<()> {
-        mem::write_all(
-            self.raw_tid()?,
-            self.stub + PERMITS + fd.arg() * PERMIT_LEN as u64,
-            permit,
-        )
+        mem::write_all(self.raw_tid()?, permit_address(self.stub, fd), permit)
     }
 
     /// Moves a stopped thread to the equivalent position in the original code.
     pub fn rewind(&self, regs: &mut Regs) {
         for (at, trampoline) in self.trampolines.iter().enumerate() {
             let offset = regs.rip.wrapping_sub(self.code_of(at));
-            if offset == bypass::called() as u64 {
+            if offset == self.called as u64 {
                 regs.rip = trampoline.site() + CALL_LEN;
             } else if offset < bypass::len() as u64 || trampoline.contains(regs.rip) {
                 regs.rip = trampoline.first().at;

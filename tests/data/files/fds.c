@@ -102,6 +102,22 @@ static void scan(void) {
     }
 }
 
+/* Enough short writes in a row for the guest to buffer them, now and then with something else. */
+static void print_rows(void) {
+    long sum = 0, longest = 1 + below(below(4) ? 30 : 9000);
+    if (below(3))
+        open_file((below(2) ? O_WRONLY : O_RDWR) | O_CREAT | below(2) * O_TRUNC);
+    for (int n = below(500); n > 0 && !(pipes >> fd & 1); n--) {
+        long result = write(fd, below(300) ? data + below(LARGE) : NULL, below(longest));
+        sum = (sum * 31 + (result < 0 ? -errno : result)) % 1000003;
+        if (result < 0 && errno == EBADF)
+            break;
+        if (!below(150))
+            below(2) ? query() : below(2) ? transfer(below(10)) : (swap_fds(), transfer(below(10)), swap_fds());
+    }
+    show("rows", labs(sum));
+}
+
 /* Opens several files, so that the manifest is used, and reads them. */
 static void read_installed(void) {
     const char *paths[] = {"/usr/include/stdio.h", "/usr/include/errno.h", "/usr/include/elf.h", "/proc/self/cmdline"};
@@ -146,7 +162,7 @@ static void run_child(void) {
 
 static void step(void) {
     struct stat status;
-    int kind = below(39), other = any_fd(), is_pipe = pipes >> fd & 1;
+    int kind = below(40), other = any_fd(), is_pipe = pipes >> fd & 1;
     switch (kind) {
     case 0 ... 9: transfer(kind); break;
     case 10 ... 12: SHOW(close(fd)), swap_fds(); break;
@@ -170,6 +186,7 @@ static void step(void) {
     case 33: swap_fds(); break;
     case 34 ... 35: scan(); break;
     case 36: read_installed(); break;
+    case 37: print_rows(); break;
     default: convert();
     }
 }

@@ -21,7 +21,7 @@
 
 enum { PIPE, SOCKET, SIGNAL, MEMORY, LOCK, RENAME, THREAD, CHILD, EXEC, CRASH, STREAM, NOTHING, WAYS };
 enum { FDS = 6, LARGE = 3 << 20, CHATTER = 400 };
-static const char *names[] = {"a", "b", "c"};
+static const char *names[] = {"a", "b", "c", "d"};
 static char data[LARGE], buffer[LARGE];
 static int fds[FDS], input, to_reader[2], to_writer[2], sockets[2], busy[2];
 static volatile sig_atomic_t signalled;
@@ -40,7 +40,7 @@ static void add_read(long count) {
 }
 
 static void add_files(void) {
-    for (int i = 0; i < 3; i++) {
+    for (int i = 0; i < 4; i++) {
         int fd = open(names[i], O_RDONLY);
         for (long count = 1; count > 0;)
             add_read(count = read(fd, buffer, LARGE));
@@ -87,11 +87,22 @@ static void change(unsigned seed) {
     }
 }
 
+/* Enough short writes for the guest to buffer the last ones. One is from shared memory. The file stays open. */
+static int add_rows(const char *name, int flags) {
+    static int fd = -1;
+    close(fd), fd = open(name, O_WRONLY | flags), lseek(fd, 0, SEEK_END);
+    for (int i = 0; i < 200; i++)
+        add(write(fd, i == 120 ? (char *)&shared->step : data + i, 4));
+    return fd;
+}
+
 /* The last writes before the reader is told are certainly deferred. */
 static void change_and_add_lines(unsigned seed) {
     change(seed);
     for (int i = 0; i < 8; i++)
         add(write(fds[seed % 3], data + i, 10));
+    if (seed & 4)
+        add_rows("d", O_TRUNC);
 }
 
 static void *tell_for_writer(void *step) {
@@ -138,8 +149,8 @@ static void be_writer(int step, int way, unsigned seed) {
         break;
     case NOTHING:
         /* No syscall follows until the reader has seen this. */
-        for (int i = 0; i < 8; i++)
-            EQ(write(fds[2], i == 7 ? "END!" : "....", 4), 4);
+        for (int i = 0, fd = seed & 8 ? add_rows("c", 0) : fds[2]; i < 8; i++)
+            EQ(write(fd, i == 7 ? "END!" : "....", 4), 4);
         while (!signalled)
             sched_yield();
         signalled = 0;
@@ -193,7 +204,7 @@ static void play(unsigned seed, int steps, int node, int writer) {
 }
 
 static void tell_all(char **args) {
-    EQ(system("touch lock idle; seq 600000 >input"), 0);
+    EQ(system("touch d lock idle; seq 600000 >input"), 0);
     shared = mmap(0, 4096, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     signal(SIGUSR1, on_signal);
     CHECK(!pipe(to_reader) && !pipe(to_writer) && !pipe(busy) && !socketpair(AF_UNIX, SOCK_STREAM, 0, sockets));

@@ -1,0 +1,154 @@
+//! Lets a guest collect a series of short writes without its host (`docs/internals/writes.md`).
+//!
+//! After a deferred write, the guest gets a memfd under the same number, and the site of that syscall is
+//! patched to write there. This *burst* ends at the next intercepted syscall or stop, before anything else
+//! sees that. The host then removes the patch, and queues the data as if that write had been longer.
+
+use std::fs::File;
+use std::io::{self, Seek};
+use std::os::fd::AsFd;
+use std::os::unix::fs::FileExt;
+use std::time::{Duration, Instant};
+
+use crate::config::Optimization;
+use crate::guest::host::{Syscall, ignore_esrch};
+use crate::guest::task::{Current, Task};
+use crate::sys::backing::Backing;
+use crate::sys::ids::Fd;
+use crate::sys::tracked;
+
+const SIZE: u64 = 1 << 20;
+/// The limits on the duration of a burst. Its data is delayed by as much.
+const MIN_TIME: Duration = Duration::from_millis(2);
+const MAX_TIME: Duration = Duration::from_millis(25);
+/// A burst costs about as much as this many intercepted writes.
+const BREAK_EVEN: u64 = 32;
+/// The writes before the first burst. That number doubles after each one that has not paid.
+const MIN_WAIT: u32 = 64;
+const MAX_WAIT: u32 = 1 << 14;
+
+/// A deferred write with which later ones may be merged.
+#[derive(Clone, Copy)]
+pub(super) struct Mergeable {
+    pub fd: Fd,
+    /// See [`Write`](crate::migrate::deputy::queue::Write).
+    pub counted_by: Option<u64>,
+}
+
+struct Burst {
+    first: Mergeable,
+    /// The bytes with which it pays.
+    min_bytes: u64,
+    ends: Instant,
+}
+
+#[derive(Default)]
+pub(super) struct WriteBuffer {
+    /// The guest shares its offset.
+    file: Option<File>,
+    burst: Option<Burst>,
+    /// The writes that must still precede a burst, and how many there were. `None` before the first.
+    waits: Option<(u32, u32)>,
+}
+
+fn create_file() -> io::Result<File> {
+    let mut backing = Backing::new()?;
+    // No write of the guest then allocates memory, which could fail.
+    backing.write(0, &vec![0; SIZE as usize])?;
+    backing.seal(true)?;
+    backing.file()
+}
+
+fn may_begin(current: &Current) -> bool {
+    Optimization::SyscallPatching.is_enabled()
+        && current.is_single_threaded()
+        && current.patched_thread().is_none()
+        && current.owns_code()
+        && !current.fds().has_ipc()
+        && !current.is_stopped()
+        && current.migration().is_idle()
+        && !current.migration().has_postponed()
+}
+
+impl WriteBuffer {
+    /// Call before the reply to a deferred write. The host's other timers are not due before `deadline`.
+    pub(super) fn begin(
+        &mut self,
+        current: &mut Current,
+        (call, first): (&Syscall, Mergeable),
+        deadline: Instant,
+    ) {
+        let (now, [_, address, len, ..]) = (Instant::now(), call.args);
+        let (left, _) = self.waits.get_or_insert((MIN_WAIT, MIN_WAIT));
+        *left = left.saturating_sub(1);
+        let min_bytes = len.saturating_mul(BREAK_EVEN);
+        if *left > 0 || min_bytes > SIZE || deadline < now + MIN_TIME || !may_begin(current) {
+            return;
+        }
+        // The guest's kernel cannot read forwarded memory.
+        let sources = current.forwarded_maps().gap_around(address);
+        let lent = self.lend(current, call).and_then(|()| {
+            let stub = current.stub();
+            (current.patches()).patch_for_buffer((stub, call), SIZE, sources)
+        });
+        if let Err(error) = &lent {
+            log::debug!("cannot buffer the writes of a guest: {error}");
+        }
+        // After a failure, the site may be patched all the same.
+        self.burst = Some(Burst {
+            first,
+            min_bytes,
+            ends: deadline.min(now + MAX_TIME),
+        });
+    }
+
+    fn lend(&mut self, current: &mut Current, call: &Syscall) -> io::Result<()> {
+        let file = match &mut self.file {
+            Some(file) => file,
+            none => none.insert(create_file()?),
+        };
+        current.install_fd(call, file.as_fd(), call.fd())
+    }
+
+    /// Ends the burst, and returns its data. The thread must be in a syscall, stopped outside the patch, or dead.
+    pub(super) fn end(&mut self, task: &mut Task) -> io::Result<Option<(Mergeable, Vec<u8>)>> {
+        let Some(burst) = self.burst.take() else {
+            return Ok(None);
+        };
+        if let Err(error) = ignore_esrch(task.patches().remove())
+            && !tracked::ends(task.pid().0)
+        {
+            return Err(error);
+        }
+        let mut data = Vec::new();
+        if let Some(file) = &mut self.file {
+            data.resize(file.stream_position()?.min(SIZE) as usize, 0);
+            file.read_exact_at(&mut data, 0)?;
+            file.rewind()?;
+        }
+        log::trace!("the guest has buffered {} bytes", data.len());
+        self.waits = self.waits.map(|(_, last)| {
+            let next = (2 * last).min(MAX_WAIT);
+            match data.len() as u64 >= burst.min_bytes {
+                true => (0, MIN_WAIT),
+                false => (next, next),
+            }
+        });
+        Ok(Some((burst.first, data)))
+    }
+
+    /// How long the host may sleep during a burst.
+    pub(super) fn timeout(&self) -> Option<Duration> {
+        Some((self.burst.as_ref()?.ends).saturating_duration_since(Instant::now()))
+    }
+
+    /// Stops a guest whose burst has lasted long enough.
+    pub(super) fn run_timer(&mut self, task: &mut Task) -> io::Result<()> {
+        let now = Instant::now();
+        let Some(burst) = self.burst.as_mut().filter(|it| it.ends <= now) else {
+            return Ok(());
+        };
+        burst.ends = now + MAX_TIME;
+        (task.threads().iter()).try_for_each(|it| it.interrupt())
+    }
+}
