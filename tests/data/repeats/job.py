@@ -94,7 +94,7 @@ def create_files():
                 with open(name, "w") as file:
                     print("whole", file=file)
         return
-    for name in *names, "existing", "placeholder":
+    for name in (*names, "existing", "placeholder"):
         mode = "a" if name == "shared" else "w"
         kept.append(open(name, mode, opener=openers.get(name)))  # noqa: SIM115
         if name != "empty":
