@@ -45,7 +45,9 @@ def primes(index, marker):
 
 def fit(index, marker):
     data = numpy.random.default_rng(index).random((200, 20))
-    before = before_loss(marker, lambda: LogisticRegression().fit(data, data[:, 0] > 0.5).coef_)
+    before = before_loss(
+        marker, lambda: LogisticRegression().fit(data, data[:, 0] > 0.5).coef_
+    )
     after = LogisticRegression().fit(data, data[:, 1] > 0.5).coef_
     return float((before @ after.T).sum())
 
