@@ -19,7 +19,7 @@ fn guests_read_directly_from_the_server() {
 }
 
 #[test]
-fn an_installation_elsewhere_is_seen_at_once_and_writes_are_deferred() {
+fn an_installation_elsewhere_is_seen_at_once_and_writes_wait() {
     run("traced");
 }
 

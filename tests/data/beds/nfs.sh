@@ -107,11 +107,12 @@ mkdir /export/site-packages/new; echo >&3; read names <&4
 [ "$names" = "/nfs/site-packages/new /nfs/site-packages/old" ]
 exec 3>&-; wait $!
 
+# The server's quota is hidden, so each of the 1,000 writes must wait for its result.
 head -c 16000 /dev/urandom >data; : >$MOS_LOG_FILE
 mosrun -L -2 dd if=data of=/nfs/copy bs=16
 cmp data /export/copy
 echo "$(grep -c 'request [0-9]' $MOS_LOG_FILE) requests"
-[ $(grep -c 'request [0-9]' $MOS_LOG_FILE) -lt 500 ]
+[ $(grep -c 'request [0-9]' $MOS_LOG_FILE) -ge 1000 ]
 echo passed
 END
 cp "$3" chosen
@@ -135,7 +136,7 @@ mount -t proc proc /proc; mount -t sysfs sys /sys; mount -t devtmpfs dev /dev
 ip link set lo up
 while read module; do insmod /modules/$module.ko; done </modules/order
 [ ! -e /filter ] || export MOS_LOG=$(cat /filter) MOS_LOG_FILE=/tmp/log
-# Writes are deferred only with 1 GiB free.
+# With less than 1 GiB free, writes would wait on any filesystem.
 mount -t tmpfs -o size=2g export /export; mount -t nfsd nfsd /proc/fs/nfsd
 sh /serve
 mount -t nfs4 -o vers=4.2,addr=127.0.0.1,clientaddr=127.0.0.1,sec=sys 127.0.0.1:/ /nfs &&
