@@ -15,8 +15,8 @@ struct Openings {
     desk: Desk,
     /// Held by the thread that opens a file.
     turn: Mutex<()>,
-    /// That thread, and what it gets.
-    opener: Mutex<(i32, Option<File>)>,
+    /// That thread, and what it gets. No ID can stand for "none": threads outside this pid namespace have 0.
+    opener: Mutex<(Option<i32>, Option<File>)>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -64,7 +64,7 @@ impl Openings {
     fn open(&self, path: &Path) -> Option<File> {
         let _turn = lock(&self.turn);
         self.desk.mark(path).ok()?;
-        lock(&self.opener).0 = gettid();
+        lock(&self.opener).0 = Some(gettid());
         let opened = open_plainly(path);
         let (_, unseen) = std::mem::take(&mut *lock(&self.opener));
         // A file that was replaced meanwhile has taken its mark along.
@@ -84,7 +84,7 @@ impl Openings {
                 }
             };
             let mut opener = lock(&self.opener);
-            let is_us = opener.0 == asker.tid;
+            let is_us = opener.0 == Some(asker.tid);
             self.desk.answer(&asker, !is_us);
             if is_us {
                 opener.1 = Some(asker.file);

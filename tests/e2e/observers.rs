@@ -1,7 +1,9 @@
 //! What others at home notice of mos: who starts a program, who adopts its orphans, who watches or writes its files.
 
+use std::fs::File;
+
 use crate::support::scripts::playground;
-use crate::support::{Scratch, require, scripts};
+use crate::support::{Scratch, isolation, require, scripts};
 
 /// Batch systems and the first processes of containers adopt orphans, and may wait until no child is left.
 #[test]
@@ -267,4 +269,25 @@ fn another_users_process_shares_only_inherited_offsets() {
 #[test]
 fn an_idle_process_among_many_is_found_once_it_receives_a_file() {
     playground(2, include_str!("../data/files/passed_out.sh"));
+}
+
+/// Root opens a file by having fanotify deny its own open. A thread outside its pid namespace has no ID there.
+#[test]
+fn a_process_outside_the_pid_namespace_can_open_a_file_while_mos_does() {
+    let path = std::env::current_exe().unwrap();
+    if isolation::is_rerun() {
+        for _ in 0..2000 {
+            mos::sys::unseen::open(&path).unwrap();
+        }
+        return;
+    }
+    let (running, is_running) = std::sync::mpsc::channel::<()>();
+    let opener = std::thread::spawn(move || {
+        while is_running.try_recv() != Err(std::sync::mpsc::TryRecvError::Disconnected) {
+            File::open(&path).unwrap();
+        }
+    });
+    isolation::rerun_current_test();
+    drop(running);
+    opener.join().unwrap();
 }
