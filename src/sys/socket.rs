@@ -20,6 +20,13 @@ pub struct Peer {
     pub gid: u32,
 }
 
+impl Peer {
+    /// Whether it is outside the caller's pid namespace, so that neither knows what the other's pids mean.
+    pub(crate) fn is_outside(self) -> bool {
+        self.pid == 0
+    }
+}
+
 /// Asks the kernel who connected to a Unix socket.
 ///
 /// # Errors

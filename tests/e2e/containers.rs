@@ -113,3 +113,26 @@ fn processes_migrate_in_a_container_with_cap_sys_ptrace() {
         "#,
     );
 }
+
+/// The same number may stand for a job on one side, and for an unrelated process on the other.
+#[test]
+fn no_pid_passes_between_mosd_and_a_client_outside_its_namespace() {
+    let script = r#"
+        unshare -pf --mount-proc true || skip root
+        cd $MOSIX_ROOT; lock=etc/mosix/var/mosd.pid
+        kill $(cat $lock); flock $lock true
+        unshare -pf --mount-proc --kill-child sh -c 'mosd -f --no-balance; :' &>/dev/null & container=$!
+        trap 'kill -9 $container' EXIT
+        until_ok mosctl localstatus
+        inside() { nsenter -t $(pgrep -P $container) -p -m "$@"; }
+        mosrun sh -c ': >ready; exec sleep 1000' & pid=$!; all=$pid
+        until_ok test -e ready
+        for command in mosps moskillall "mosmigrate $pid 2" "mosrun -q true"; do
+            timeout 60 $command 2>said && fail "$command has succeeded"
+            grep -q "outside the PID namespace" said || fail "$command: $(cat said)"
+        done
+        inside mosps >listed || fail "mosps fails inside"
+        ! grep "^ *$pid " listed || fail "the job is listed with a pid of another namespace"
+    "#;
+    scripts::playground(2, script);
+}

@@ -13,6 +13,7 @@ use mio::Token;
 use super::clients::Requester;
 use super::connection::Poller;
 use super::store::{Record, Run, Store};
+use crate::node::clients::OUTSIDE;
 use crate::sys::ancestry::lineage;
 use crate::sys::{process, procfs};
 use crate::wire::queue::ext::{Details, Mobility, Terms};
@@ -138,6 +139,9 @@ impl LocalJobs {
         home: Ipv4Addr,
         poller: &mut Poller,
     ) -> Result<(), Reply> {
+        if from.pid == 0 && submission.mode == Mode::Required {
+            return Err(Reply::Failed(OUTSIDE.to_owned()));
+        }
         let hidden = |error| Reply::Unavailable(format!("mosd cannot find this process: {error}"));
         let start_time = procfs::stat(from.pid).map_err(hidden)?.start_time;
         self.last_arrival_ns = (process::realtime_ns() as u64).max(self.last_arrival_ns + 1);

@@ -397,7 +397,7 @@ impl Scheduler {
         let pending = self.placements.pending.values();
         let programs = pending.filter(|it| it.starter == Starter::Asker && it.exec.is_none());
         let info = |request: &Request| {
-            let peer = clients.get(request.client)?.peer();
+            let peer = Some(clients.get(request.client)?.peer()).filter(|it| !it.is_outside())?;
             let reason = || format!("no node has {} MB of free memory", request.memory);
             Some(ProcInfo {
                 pid: peer.pid,

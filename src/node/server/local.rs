@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use super::{LEASES, Server};
 use crate::event::local::Turn;
-use crate::node::clients::{ClientId, Message, Role};
+use crate::node::clients::{ClientId, Message, OUTSIDE, Role};
 use crate::node::cluster::Context;
 use crate::node::events::log_migration;
 use crate::node::net::{Dialed, Requester};
@@ -108,8 +108,12 @@ impl Server {
             ToMosd::Mailbox { pid } => self.routes.set_mailbox_warden(Pid(pid), client),
             ToMosd::Door { door } => self.routes.set_mailbox_host(door, client),
             ToMosd::Note(it) => self.send_all(routing::broadcast(clients, client, peer.uid, it)),
+            ToMosd::List { .. } | ToMosd::Move { .. } if peer.is_outside() => {
+                return Some(Message::error(client, OUTSIDE));
+            }
             ToMosd::List { local, guests } => self.list(client, local, guests),
             ToMosd::Mine { id, procs } => {
+                let procs = if peer.is_outside() { Vec::new() } else { procs };
                 self.requests.on_processes(Context { cluster, clients }, client, id, procs);
             }
             ToMosd::Move { pid, to, wait } => self.request(|requests, cx| {
