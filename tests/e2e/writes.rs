@@ -175,6 +175,20 @@ fn buffered_writes_to_an_inherited_file_are_complete() {
 }
 
 #[test]
+fn a_lost_writer_leaves_no_part_of_a_buffered_write() {
+    run(r#"
+        for round in 1 2 3 4 5 6; do
+            : >out
+            mosrun -L -2 perl -e '$row = "x" x 8191; syswrite STDOUT, $row for 1 .. 20000; sleep' >out 2>errors & p=$!
+            until_ok has_size 5000000; node_dies; wait $p
+            size=$(stat -c %s out)
+            [ $((size % 8191)) = 0 ] || fail "round $round has left $size bytes"
+        done
+        has_buffered
+        "#);
+}
+
+#[test]
 fn records_of_several_processes_stay_whole() {
     run(r#"
         mosrun -L -2 $w records 5000 a & mosrun -L -3 $w records 5000 b & $w records 5000 c; wait

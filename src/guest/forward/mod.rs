@@ -25,7 +25,7 @@ use crate::syscall::{
 use crate::wire::channel::{ABORTABLE, ABORTED, HEARD_SHIFT, PROGRAM};
 
 pub use interrupted::{is_interruption, on_interrupted};
-pub(crate) use staging::extend_staging;
+pub(crate) use staging::{extend_staging, has_staging};
 pub use staging::{grow_staging, staging_area};
 
 #[derive(Clone, Copy, Default)]

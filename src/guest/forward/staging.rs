@@ -39,6 +39,12 @@ pub fn staging_area(current: &mut Current, len: u64) -> io::Result<Option<u64>> 
         .map(|(address, _)| address))
 }
 
+/// Whether [`extend_staging`] is certain to succeed.
+pub(crate) fn has_staging(current: &mut Current, len: u64) -> bool {
+    let staging = current.thread_mut().staging();
+    !staging.is_pinned && staging.area.is_some_and(|(_, size)| size >= len)
+}
+
 /// Like [`staging_area`], while a request is planned: the buffer that it may use stays where it is.
 pub(crate) fn extend_staging(current: &mut Current, len: u64) -> io::Result<Option<u64>> {
     let slot = reserved_slot(current.stub(), current.deputy().base);

@@ -225,7 +225,8 @@ impl Outputs {
         (self.mergeable).filter(|it| self.deferred_id == Some(call.id()) && self.has(it.fd))
     }
 
-    /// Queues data that the guest has already written behind `first`.
+    /// Queues data that the guest has already written behind `first`. It must fit in one batch: the
+    /// boundaries of its writes are unknown, and a file must never end within one.
     pub(super) fn extend(
         &mut self,
         current: &mut Current,
@@ -236,24 +237,18 @@ impl Outputs {
         (state.status, self.has_deferred) = (None, true);
         current.load().count_bytes(data.len());
         let area = forward::extend_staging(current, AREA as u64)?;
-        let (capacity, flags) = (
-            area.map_or(MAX_INLINE, |_| MAX_BATCH),
-            current.program_flag(),
-        );
-        for data in data.chunks(capacity / 4) {
-            let deputy = current.deputy();
-            if deputy.queue().size() + WRITE_OVERHEAD + data.len() > capacity {
-                deputy.send_writes()?;
-            }
-            let write = Write {
-                data,
-                offset: None,
-                counted_by: first.counted_by,
-                may_merge: true,
-            };
-            deputy.output_later((first.fd, Output::Write(write)), flags, area)?;
+        let capacity = area.map_or(MAX_INLINE, |_| MAX_BATCH);
+        if current.deputy().queue().size() + WRITE_OVERHEAD + data.len() > capacity {
+            current.deputy().send_writes()?;
         }
-        Ok(())
+        let write = Output::Write(Write {
+            data,
+            offset: None,
+            counted_by: first.counted_by,
+            may_merge: true,
+        });
+        let flags = current.program_flag();
+        (current.deputy()).output_later((first.fd, write), flags, area)
     }
 
     fn wants_state(&self, current: &Current, call: &Syscall) -> bool {

@@ -11,13 +11,17 @@ use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use crate::config::Optimization;
+use crate::guest::forward;
 use crate::guest::host::{Syscall, ignore_esrch};
 use crate::guest::task::{Current, Task};
+use crate::migrate::deputy::deferred::{AREA, MAX_BATCH, MAX_INLINE};
+use crate::migrate::deputy::queue::WRITE_OVERHEAD;
 use crate::sys::backing::Backing;
 use crate::sys::ids::Fd;
 use crate::sys::tracked;
 
 const SIZE: u64 = 1 << 20;
+const _: () = assert!(SIZE as usize + WRITE_OVERHEAD <= MAX_BATCH);
 /// The limits on the duration of a burst. Its data is delayed by as much.
 const MIN_TIME: Duration = Duration::from_millis(2);
 const MAX_TIME: Duration = Duration::from_millis(25);
@@ -87,9 +91,13 @@ impl WriteBuffer {
         }
         // The guest's kernel cannot read forwarded memory.
         let sources = current.forwarded_maps().gap_around(address);
+        let room = match forward::has_staging(current, AREA as u64) {
+            true => SIZE,
+            false => (MAX_INLINE - WRITE_OVERHEAD) as u64,
+        };
         let lent = self.lend(current, call).and_then(|()| {
             let stub = current.stub();
-            (current.patches()).patch_for_buffer((stub, call), SIZE, sources)
+            (current.patches()).patch_for_buffer((stub, call), room, sources)
         });
         if let Err(error) = &lent {
             log::debug!("cannot buffer the writes of a guest: {error}");
