@@ -81,7 +81,11 @@ fn joblib_uses_the_fast_path_for_queues() {
     };
     setup.run(
         r#"/usr/bin/python3 -c 'import joblib' || skip python3-joblib
-        passes --workers=2 -L -h /usr/bin/python3 $data/queues.py fork joblib
-        [ $(queue_requests) -ge 590 ] || fail "$(queue_requests) requests for 400 tasks""#,
+        for backend in loky multiprocessing; do
+            before=$(queue_requests)
+            BACKEND=$backend passes --workers=2 -L -h /usr/bin/python3 $data/queues.py fork joblib
+            count=$(($(queue_requests) - before))
+            [ $count -ge 195 -a $count -lt 400 ] || fail "$backend: $count requests for 200 tasks"
+        done"#,
     );
 }

@@ -77,7 +77,7 @@ def remote_abs(number):
 def joblib():
     from joblib import Parallel, delayed
 
-    for backend in "loky", "multiprocessing":
+    for backend in os.getenv("BACKEND", "loky multiprocessing").split():
         assert Parallel(2, backend, batch_size=1)(map(delayed(remote_abs), TASKS)) == list(TASKS)
 
 
