@@ -19,7 +19,7 @@ fn files_go_with_a_process_that_is_moved_about() {
     shaken(&format!(
         r#"{ALONE}
         for round in 1 2 3; do
-            mosrun -X /scratch $python alone.py /scratch >there 2>&1 || fail "$?: $(cat there)"
+            SHAKEN=1 mosrun -X /scratch $python alone.py /scratch >there 2>&1 || fail "$?: $(cat there)"
             diff here there || fail "moved"
         done
         "#
