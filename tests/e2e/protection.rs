@@ -212,3 +212,29 @@ fn the_summary_has_the_bytes_and_the_protected_share() {
         "#;
     playground(2, &script(text));
 }
+
+/// The balancer would otherwise send a process that computes home after each migration between servers.
+#[test]
+fn saving_all_memory_is_not_taken_for_the_traffic_of_a_process() {
+    let script = r#"
+        cd $MOSIX_ROOT; log=$MOS_PLAYGROUND/node-3/etc/mosix/var/mosd.log
+        rates() { sed -n 's/.*TRACE: Process .* call_mb: \([^,]*\),.*/\1/p' $log; }
+        has_samples() { [ $(rates | wc -l) -ge $1 ]; }
+        await_samples() { until_ok has_samples $(($(rates | wc -l) + 2)); }
+        for option in --survive --workers; do
+            rm -f ready go done
+            mosrun $option -L -2 $(python) -S -c 'import os
+data = os.urandom(30 << 20)
+os.mkdir("ready")
+while not os.path.exists("go"): sum(range(10**6))
+os.mkdir("done")
+while True: sum(range(10**6))' & p=$!
+            until_ok rmdir ready; move $p 3
+            await_samples; touch go; until_ok rmdir done; await_samples
+            kill $p; wait $p
+            rates | awk '$1 > 8 { exit 1 }' || fail "$option: $(rates | xargs) MB for each CPU second"
+        done
+    "#;
+    let log = ("MOS_LOG", "warn,mos::node::sched::traffic=trace");
+    with_all(&[log], &["-n", "3"], script);
+}

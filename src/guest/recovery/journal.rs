@@ -7,7 +7,7 @@ use super::budget::Pending;
 use crate::guest::mm::read_pages;
 use crate::guest::task::Current;
 use crate::image::format::ranges::{Range, common, minus, total, union};
-use crate::image::store::journal::{Cost, Point, Writer};
+use crate::image::store::journal::{Cost, Mode, Point, Writer};
 use crate::image::transfer::copier::changes::Changes;
 use crate::migrate::deputy::journal::Records;
 use crate::migrate::tracee;
@@ -94,6 +94,11 @@ impl Log {
 
     pub fn has_queue(&self) -> bool {
         !self.queue.is_empty()
+    }
+
+    /// Whether the next point needs only the changes.
+    fn has_point(&self) -> bool {
+        self.committed.1 > self.written.0
     }
 
     /// Call before the queue is saved. Starts anew if the journal has grown too long, and that is affordable.
@@ -245,7 +250,11 @@ impl Log {
     ) -> Result<(), PointError> {
         self.check_space(current)?;
         let records = Vec::from_iter(self.writer.output.drain(..len));
-        current.load().count_bytes(len);
+        // The balancer extrapolates these bytes. All memory is sent only once, and an implied
+        // protection ends rather than slow the process down.
+        if account.budget.mode() == Mode::Requested && self.has_point() {
+            current.load().count_bytes(len);
+        }
         account.send(current, len as u64, |current| {
             self.append(current, Records::Sent(&records), start)
         })?
