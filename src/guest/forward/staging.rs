@@ -28,8 +28,7 @@ pub fn grow_staging(
 
 /// The address of a buffer of at least `len` bytes, if home can map one.
 pub fn staging_area(current: &mut Current, len: u64) -> io::Result<Option<u64>> {
-    let staging = *current.thread_mut().staging();
-    if staging.is_pinned || staging.area.is_none_or(|(_, size)| size < len) {
+    if !has_staging(current, len) {
         map(current, len.next_multiple_of(PAGE))?;
     }
     Ok(current

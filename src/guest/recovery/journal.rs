@@ -97,7 +97,7 @@ impl Log {
     }
 
     /// Whether the next point needs only the changes.
-    fn has_point(&self) -> bool {
+    fn is_incremental(&self) -> bool {
         self.committed.1 > self.written.0
     }
 
@@ -252,7 +252,7 @@ impl Log {
         let records = Vec::from_iter(self.writer.output.drain(..len));
         // The balancer extrapolates these bytes. All memory is sent only once, and an implied
         // protection ends rather than slow the process down.
-        if account.budget.mode() == Mode::Requested && self.has_point() {
+        if account.budget.mode() == Mode::Requested && self.is_incremental() {
             current.load().count_bytes(len);
         }
         account.send(current, len as u64, |current| {

@@ -35,7 +35,7 @@ const MAX_PER_USER: usize = 2000;
 /// Poll tokens up to this one belong to the event loop.
 const RESERVED_TOKENS: usize = 16;
 /// Why a request that involves pids is refused if they cannot be translated.
-pub(super) const OUTSIDE: &str = "this process is outside the PID namespace of mosd";
+pub(super) const OUTSIDE_ERROR: &str = "this process is outside the PID namespace of mosd";
 
 /// Identifies a connection to the control socket. Also its poll token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

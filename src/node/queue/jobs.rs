@@ -13,7 +13,7 @@ use mio::Token;
 use super::clients::Requester;
 use super::connection::Poller;
 use super::store::{Record, Run, Store};
-use crate::node::clients::OUTSIDE;
+use crate::node::clients::OUTSIDE_ERROR;
 use crate::sys::ancestry::lineage;
 use crate::sys::{process, procfs};
 use crate::wire::queue::ext::{Details, Mobility, Terms};
@@ -140,7 +140,7 @@ impl LocalJobs {
         poller: &mut Poller,
     ) -> Result<(), Reply> {
         if from.pid == 0 && submission.mode == Mode::Required {
-            return Err(Reply::Failed(OUTSIDE.to_owned()));
+            return Err(Reply::Failed(OUTSIDE_ERROR.to_owned()));
         }
         let hidden = |error| Reply::Unavailable(format!("mosd cannot find this process: {error}"));
         let start_time = procfs::stat(from.pid).map_err(hidden)?.start_time;

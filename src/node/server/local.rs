@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use super::{LEASES, Server};
 use crate::event::local::Turn;
-use crate::node::clients::{ClientId, Message, OUTSIDE, Role};
+use crate::node::clients::{ClientId, Message, OUTSIDE_ERROR, Role};
 use crate::node::cluster::Context;
 use crate::node::events::log_migration;
 use crate::node::net::{Dialed, Requester};
@@ -109,7 +109,7 @@ impl Server {
             ToMosd::Door { door } => self.routes.set_mailbox_host(door, client),
             ToMosd::Note(it) => self.send_all(routing::broadcast(clients, client, peer.uid, it)),
             ToMosd::List { .. } | ToMosd::Move { .. } if peer.is_outside() => {
-                return Some(Message::error(client, OUTSIDE));
+                return Some(Message::error(client, OUTSIDE_ERROR));
             }
             ToMosd::List { local, guests } => self.list(client, local, guests),
             ToMosd::Mine { id, procs } => {
