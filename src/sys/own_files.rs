@@ -27,12 +27,13 @@ const ANSWERED: [(&str, File); 9] = [
 ];
 
 /// Files by which memory is reached, or that tell of what only home's kernel has, and those of the program interface by which the process has itself
-/// saved: it goes home for them.
-const AT_HOME: [&str; 7] = [
+/// saved or restarted: it goes home for them.
+const AT_HOME: [&str; 8] = [
     "checkpoint",
     "checkpointfile",
     "clear_refs",
     "mem",
+    "mosrestart",
     "numa_maps",
     "pagemap",
     "syscall",

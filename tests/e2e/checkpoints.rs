@@ -2,7 +2,8 @@
 
 use mos::migrate::fault::SAVE_POINTS;
 
-use crate::support::fixtures::checkpoints::script;
+use crate::support::fixtures::checkpoints::{PRELUDE, script};
+use crate::support::scripts::shaken;
 
 #[test]
 fn a_program_goes_on_from_where_it_was_saved() {
@@ -86,7 +87,8 @@ fn names_and_orders_are_those_of_the_manual() {
         until_ok known $p; saved $p; saved $p; end $p
         for next in 3 4; do
             mosrun sh -c "exec mosrun -R own.$((next - 1))" & p=$!
-            until_ok grep -q 'while :' /proc/$p/cmdline; until_ok known $p
+            # Before its exec, the child of this shell has this text in its command line.
+            until_ok grep -qxz 'while :; do :; done' /proc/$p/cmdline; until_ok known $p
             saved $p; [ "$(ls own.* | wc -l)" = $next ] || fail "numbers: $(ls)"; end $p
         done
         # What cannot be kept is named, and no earlier one is lost.
@@ -105,6 +107,60 @@ fn names_and_orders_are_those_of_the_manual() {
         warned -C none/name || fail "no warning"; warned -C name -A1 && fail "a warning without need"
         "#,
     );
+}
+
+/// Makes `one.1` of a single process and `tree.1` of two. Both exit with status 5 when restarted.
+const SAVED_JOBS: &str = r#"
+    loop=': >ready; until [ -e go ]; do :; done; exit 5'
+    mosrun -L -C one sh -c "$loop" & p=$!
+    until_ok rm ready; saved $p chkexit; wait $p
+    mosrun -L --tree -C tree sh -c 'sh -c "$0"; exit $?' "$loop" & p=$!
+    until_ok rm ready; saved $p chkexit; wait $p
+    touch go
+"#;
+
+#[test]
+fn a_remote_process_may_restart_a_checkpoint() {
+    script(&format!(
+        r#"{SAVED_JOBS}
+        for file in one.1 tree.1; do
+            for command in "exec mosrun -R $file" "exec mosrun -2 -R $file" "mosrun -R $file; exit \$?"; do
+                mosrun -2 sh -c "$command"; status=$?
+                [ $status = 5 ] || fail "$command: status $status"
+            done
+        done
+        "#
+    ));
+}
+
+#[test]
+fn a_restart_waits_for_a_checkpoint_of_its_mosrun() {
+    script(&format!(
+        r#"{SAVED_JOBS}
+        mkfifo begin
+        MOS_FAULT=save.file:wait mosrun -C outer sh -c 'read line <begin; exec mosrun -R one.1' & p=$!
+        until_ok known $p; save $p & saves=$!
+        has_mover() {{ grep -qxz "MOSIX_ROOT=$MOSIX_ROOT" /dev/null $(pgrep -x mos-mover | sed 's|.*|/proc/&/environ|'); }}
+        until_ok has_mover; echo >begin
+        # 230 is clock_nanosleep(2).
+        until_ok grep -q '^230 ' /proc/$p/syscall
+        touch resume
+        wait $p; status=$?; wait $saves
+        [ $status = 5 ] || fail "status $status"
+        "#
+    ));
+}
+
+#[test]
+fn a_restart_waits_for_a_migration_of_its_mosrun() {
+    shaken(&format!(
+        r#"{PRELUDE}{SAVED_JOBS}
+        for round in $(seq 20); do
+            mosrun sh -c 'exec mosrun -R one.1'; status=$?
+            [ $status = 5 ] || fail "round $round: status $status"
+        done
+        "#
+    ));
 }
 
 #[test]

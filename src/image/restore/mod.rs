@@ -320,11 +320,12 @@ impl GuestBuilder {
     }
 
     fn seize(&mut self) -> io::Result<()> {
-        self.seize_as(None)
+        let injector = self.attach(None)?;
+        self.map_stub(injector)
     }
 
-    /// Like [`Self::seize`], for a process whose `/proc/PID/exe` is to point to `executable`.
-    fn seize_as(&mut self, executable: Option<&str>) -> io::Result<()> {
+    /// Stops the process. If there is an `executable`, its `/proc/PID/exe` is to point to that.
+    fn attach(&self, executable: Option<&str>) -> io::Result<Injector> {
         let mut running = Running::seize(self.empty.pid, TRACED)?;
         let task = loop {
             match running.stop()? {
@@ -347,6 +348,10 @@ impl GuestBuilder {
                 [rseq.address, size, RSEQ_UNREGISTER, signature, 0, 0],
             )?;
         }
+        Ok(injector)
+    }
+
+    fn map_stub(&mut self, mut injector: Injector) -> io::Result<()> {
         injector.call(
             SYS_MMAP,
             [self.stub, STUB_SIZE, PROT_RW, MAP_HERE, u64::MAX, 0],

@@ -27,9 +27,9 @@ use crate::sys::inject::Injector;
 use crate::sys::launch::NOT_STARTED;
 use crate::sys::limits::{RLIMIT_AS, RLIMIT_DATA};
 use crate::sys::locks::Lock;
-use crate::sys::process::tgkill;
+use crate::sys::process::{gettid, tgkill};
 use crate::sys::ptrace::Stopped;
-use crate::sys::{abi, mem};
+use crate::sys::{abi, mem, procfs};
 use crate::wire::channel::{STUB_SIZE, stub_of};
 
 /// What a thread has besides its image.
@@ -155,10 +155,11 @@ pub fn replace_or_report(
     let mut builder = GuestBuilder::of(empty, program, places, (files, Gate::new()?))?;
     let [data, space] = program.memory_limits;
     builder.limits = [(RLIMIT_DATA, data), (RLIMIT_AS, space)];
-    if let Err(error) = builder.seize_as(replacement.standing.executable.as_deref()) {
-        // It is as it was, or has executed its program and is killed when this tracer exits.
+    if let Err(error) = builder.take_over(replacement.standing.executable.as_deref()) {
         builder.empty = Empty::default();
-        return Err(error);
+        // If this tracer has attached, its exit kills the process. Otherwise that is as it was.
+        let is_attached = procfs::status(pid).is_ok_and(|it| it.tracer == gettid());
+        return Err(if is_attached { report(error) } else { error });
     }
     let filled = builder
         .clear_and_map(program, None)
@@ -175,6 +176,13 @@ pub fn replace_or_report(
 }
 
 impl GuestBuilder {
+    fn take_over(&mut self, executable: Option<&str>) -> io::Result<()> {
+        let mut injector = self.attach(executable)?;
+        // A process that has been migrated or saved still has a stub of its own.
+        injector.call(abi::SYS_MUNMAP, [self.stub, STUB_SIZE, 0, 0, 0, 0])?;
+        self.map_stub(injector)
+    }
+
     fn run_here(&mut self, replacement: Replacement<'_>, owners: &Owners) -> io::Result<Replaced> {
         let Replacement {
             program, threads, ..

@@ -134,6 +134,8 @@ fn become_it(
         ..Options::default()
     };
     let _until_then = launch::enter_until(&options, aside)?;
+    // Within another job, automatic migrations would delay the restart. The saved settings replace this.
+    interface_open("lock", 1, 1)?;
     // Private files are there only now.
     reopen(
         &mut saved,

@@ -134,7 +134,13 @@ impl Warden {
     }
 
     /// A mosrun asks to be replaced by the checkpoint in `file`, and waits on `answer`.
+    ///
+    /// Fails with `EBUSY` while another mover works on it. That mover may have to stop the caller,
+    /// so the syscall cannot block.
     pub(crate) fn restart(&mut self, pid: Pid, Fd(file): Fd, Fd(answer): Fd) -> io::Result<()> {
+        if self.movers.may_trace(pid) {
+            return Err(io::Error::from_raw_os_error(libc::EBUSY));
+        }
         let job = Job::Restart {
             pid: pid.0,
             file,
