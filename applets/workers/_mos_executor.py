@@ -154,7 +154,8 @@ class ExecutorAdapter(Adapter):
         is_intact = workers and all(it.exitcode is None for it in workers)
         is_short = supervisor.growth.is_limited() and self.starts_all(supervisor.method)
         if is_intact and is_short:
-            supervisor.complete(self.fill_allowed)
+            with suppress(WorkerLostError):  # finish() reports it.
+                supervisor.complete(self.fill_allowed)
 
     def finish(self) -> None:
         supervisor, reader = self.supervisor, self.results._reader

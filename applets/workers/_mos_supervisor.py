@@ -20,7 +20,7 @@ from _mos_broker import Broker, Worker
 from _mos_process import hook, starting
 from _mos_snapshot import Environment, Snapshot
 from _mos_tasks import Policy, is_supported
-from _mos_template import Template
+from _mos_template import Template, TemplateEndedError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -75,6 +75,9 @@ class Supervisor:
         except Exception as error:
             if lost:
                 raise self.give_up(lost, f"no new worker can be started: {error}")
+            if isinstance(error, TemplateEndedError):
+                # Tasks may wait for each other, and so for the missing workers.
+                raise self.abort(f"this pool cannot start its other workers: {error}")
             raise
         finally:
             self.is_starting = False
@@ -283,8 +286,12 @@ class Supervisor:
     def fail(self, pid: int, why: str) -> WorkerLostError:
         """A lost worker may have held a lock or sent half a message, so the others cannot continue."""
         message = f"mos lost process {pid}, a worker of this pool, on a remote node"
+        return self.abort(f"{message}; {why}")
+
+    def abort(self, message: str) -> WorkerLostError:
+        """Kills the workers, and returns the pool's first error."""
         with self.lock:
-            self.error = self.error or WorkerLostError(f"{message}; {why}")
+            self.error = self.error or WorkerLostError(message)
             for process in self.pool.workers():
                 if process.exitcode is None:
                     with suppress(ProcessLookupError):

@@ -37,6 +37,10 @@ CHECK_SECONDS, CHECK_PAUSE = 0.2, 50
 OWN_ATTRIBUTES = "_identity", "_mos_is_replacement", "_name"
 
 
+class TemplateEndedError(OSError):
+    pass
+
+
 def send(socket: Socket, message: Any, fds: list[int] | None = None) -> None:
     rights = [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, array("i", fds))] if fds else []
     socket.sendmsg([marshal.dumps(message)], rights, _socket.MSG_NOSIGNAL)
@@ -127,8 +131,10 @@ class Template:
         ends = filter(None, [far, vars(process).get("_mos_channel")])
         attributes = {it: vars(process).get(it) for it in OWN_ATTRIBUTES}
         reply = self.ask("start", attributes, fds=[it.fileno() for it in ends])
+        if reply is None:
+            raise TemplateEndedError("the process that starts workers has ended")
         if not isinstance(reply, int):
-            raise OSError(reply or "the process that starts workers has ended")
+            raise OSError(reply)
         return Popen(self, reply, status)
 
     def has_more_files(self, pool: Adapter) -> bool:

@@ -49,6 +49,14 @@ fn join_does_not_wait_for_the_child_of_a_worker() {
 }
 
 #[test]
+fn a_pool_that_can_no_longer_grow_fails_instead_of_hanging() {
+    run(r#"
+        cpu=$($python -c 'import os; print(min(os.sched_getaffinity(0)))')
+        passes taskset -c $cpu mosrun --workers=3 -L -h $python $data/no_template.py
+    "#);
+}
+
+#[test]
 fn a_replacement_is_a_new_worker() {
     run("replaced identities; with_joblib; replaced with_loky");
 }
