@@ -10,6 +10,7 @@ import functools
 import os
 from contextlib import nullcontext, suppress
 from itertools import compress
+from signal import SIGKILL
 from threading import RLock, current_thread
 
 import _mos_growth as growth
@@ -156,6 +157,8 @@ class ExecutorAdapter(Adapter):
         if is_intact and is_short:
             with suppress(WorkerLostError):  # finish() reports it.
                 supervisor.complete(self.fill_allowed)
+            for late in set(self.workers()).difference(workers):
+                late.join = functools.partial(join_late, late, workers)
 
     def finish(self) -> None:
         supervisor, reader = self.supervisor, self.results._reader
@@ -165,6 +168,17 @@ class ExecutorAdapter(Adapter):
         if supervisor.error and not self.has_failed_tasks:
             self.state["_mos_unreported"].append(supervisor.error)
         del reader._mos_adapter, reader._recv, self.tasks.close, self.supervisor
+
+
+def join_late(process: Any, earlier: list[Any], timeout: float | None = None) -> None:
+    """The program may have killed all the workers that it knew, and one with the queue's lock."""
+    vars(process).pop("join", None)
+    for it in earlier:
+        it.join(timeout)
+    if any(it.exitcode for it in earlier) and process.exitcode is None:
+        with suppress(ProcessLookupError):
+            os.kill(process.pid, SIGKILL)
+    process.join(timeout)
 
 
 class LokyAdapter(ExecutorAdapter):

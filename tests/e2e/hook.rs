@@ -18,6 +18,10 @@ fn run(script: &str) {
                 done
             done
         }
+        nested() {
+            cpu=$($python -c 'import os; print(min(os.sched_getaffinity(0)))')
+            passes taskset -c $cpu mosrun --workers=3 -L -h $python $data/nested.py "$@"
+        }
         replaced() { for case; do passes mosrun --workers=2 -L -h --retry-tasks $python $data/replaced.py $case; done; }
     "#;
     scripts::playground(2, &format!("data={:?}{prelude}{script}", source("hook")));
@@ -50,10 +54,12 @@ fn join_does_not_wait_for_the_child_of_a_worker() {
 
 #[test]
 fn a_pool_that_can_no_longer_grow_fails_instead_of_hanging() {
-    run(r#"
-        cpu=$($python -c 'import os; print(min(os.sched_getaffinity(0)))')
-        passes taskset -c $cpu mosrun --workers=3 -L -h $python $data/no_template.py
-    "#);
+    run("nested with_pool with_executor with_missing_initializers");
+}
+
+#[test]
+fn late_workers_end_if_the_program_has_killed_the_others() {
+    run("nested with_terminated_workers");
 }
 
 #[test]

@@ -1,8 +1,9 @@
-"""Kills the template of nested pools that have yet to grow. Run it with one home CPU."""
+"""nested.py CASE... kills processes of nested pools that have yet to grow. It needs one home CPU."""
 
 import multiprocessing
 import os
 import signal
+import sys
 import time
 from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
 from contextlib import suppress
@@ -68,7 +69,28 @@ def with_missing_initializers():
         return MESSAGE in str(error)
 
 
+def continue_first_worker():
+    with suppress(FileNotFoundError, ProcessLookupError):
+        os.kill(int(Path("stopped").read_text()), signal.SIGCONT)
+
+
+def with_terminated_workers():
+    """The first worker dies with the queue's lock, after the others have been started."""
+    executor = ProcessPoolExecutor(mp_context=FORK, initializer=continue_first_worker)
+    for _ in range(2):
+        executor.submit(int).result()
+    (first,) = multiprocessing.active_children()
+    while executor._call_queue._rlock._semlock._get_value():
+        time.sleep(0.02)
+    os.kill(first.pid, signal.SIGSTOP)
+    os.waitid(os.P_PID, first.pid, os.WSTOPPED)
+    Path("stopped").write_text(str(first.pid))
+    first.terminate()
+    executor.shutdown()
+    return first.exitcode == -signal.SIGTERM and not multiprocessing.active_children()
+
+
 with ProcessPoolExecutor(1, FORK) as outer:
-    for case in with_pool, with_executor, with_missing_initializers:
-        assert outer.submit(case).result(), case.__name__
+    for case in sys.argv[1:]:
+        assert outer.submit(globals()[case]).result(), case
 print("ok")
