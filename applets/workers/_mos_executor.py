@@ -10,13 +10,12 @@ import functools
 import os
 from contextlib import nullcontext, suppress
 from itertools import compress
-from signal import SIGKILL
 from threading import RLock, current_thread
 
 import _mos_growth as growth
 from _mos_adapter import Adapter, require, require_common
 from _mos_queues import View
-from _mos_supervisor import Supervisor, WorkerLostError
+from _mos_supervisor import EXIT_SECONDS, Supervisor, WorkerLostError, kill_all
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -157,8 +156,28 @@ class ExecutorAdapter(Adapter):
         if is_intact and is_short:
             with suppress(WorkerLostError):  # finish() reports it.
                 supervisor.complete(self.fill_allowed)
-            for late in set(self.workers()).difference(workers):
-                late.join = functools.partial(join_late, late, workers)
+            late = [it for it in self.workers() if it not in workers]
+            for it in late:
+                it.join = functools.partial(self.join_late, it, workers, late)
+
+    def join_late(
+        self,
+        process: Any,
+        earlier: list[Any],
+        late: list[Any],
+        timeout: float | None = None,
+    ) -> None:
+        """The program may have killed all the workers that it knew, and one with the queue's lock."""
+        for it in late:
+            vars(it).pop("join", None)
+        for it in earlier:
+            it.join(timeout)
+        if any(it.exitcode for it in earlier):
+            if self.tasks._rlock.acquire(True, EXIT_SECONDS):
+                self.tasks._rlock.release()
+            else:
+                kill_all(late)
+        process.join(timeout)
 
     def finish(self) -> None:
         supervisor, reader = self.supervisor, self.results._reader
@@ -168,17 +187,6 @@ class ExecutorAdapter(Adapter):
         if supervisor.error and not self.has_failed_tasks:
             self.state["_mos_unreported"].append(supervisor.error)
         del reader._mos_adapter, reader._recv, self.tasks.close, self.supervisor
-
-
-def join_late(process: Any, earlier: list[Any], timeout: float | None = None) -> None:
-    """The program may have killed all the workers that it knew, and one with the queue's lock."""
-    vars(process).pop("join", None)
-    for it in earlier:
-        it.join(timeout)
-    if any(it.exitcode for it in earlier) and process.exitcode is None:
-        with suppress(ProcessLookupError):
-            os.kill(process.pid, SIGKILL)
-    process.join(timeout)
 
 
 class LokyAdapter(ExecutorAdapter):

@@ -38,6 +38,13 @@ class WorkerLostError(RuntimeError):
     pass
 
 
+def kill_all(processes: list[Any]) -> None:
+    for process in processes:
+        if process.exitcode is None:
+            with suppress(ProcessLookupError):
+                os.kill(process.pid, SIGKILL)
+
+
 class Supervisor:
     def __init__(self, pool: Adapter, size: int) -> None:
         self.pool, self.lock = pool, _thread.RLock()
@@ -75,7 +82,7 @@ class Supervisor:
         except Exception as error:
             if lost:
                 raise self.give_up(lost, f"no new worker can be started: {error}")
-            if isinstance(error, TemplateEndedError):
+            if isinstance(error, TemplateEndedError) and not self.is_closed:
                 # Tasks may wait for each other, and so for the missing workers.
                 raise self.abort(f"this pool cannot start its other workers: {error}")
             raise
@@ -292,10 +299,7 @@ class Supervisor:
         """Kills the workers, and returns the pool's first error."""
         with self.lock:
             self.error = self.error or WorkerLostError(message)
-            for process in self.pool.workers():
-                if process.exitcode is None:
-                    with suppress(ProcessLookupError):
-                        os.kill(process.pid, SIGKILL)
+            kill_all(self.pool.workers())
             self.close()
             return self.error
 

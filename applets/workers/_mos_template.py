@@ -101,7 +101,8 @@ class Template:
     can_wait = True
 
     def __init__(self) -> None:
-        self.lock, self.is_forked = RLock(), False
+        self.lock = RLock()
+        self.is_forked = self.has_replied = False
         self.watched: list[int] = []
         self.has_more: bool | None = None
         self.socket, self.far = socket_pair(_socket.SOCK_SEQPACKET)
@@ -110,7 +111,9 @@ class Template:
         """Calls a method of Server. Returns None if the template has ended."""
         with self.lock, suppress(OSError, EOFError):
             send(self.socket, request, fds)
-            return marshal.loads(self.socket.recv(MAX_MESSAGE))
+            reply = marshal.loads(self.socket.recv(MAX_MESSAGE))
+            self.has_replied = True
+            return reply
 
     def start(self, process: Any, start: Any, is_late: bool) -> None:
         if is_late:
@@ -131,10 +134,10 @@ class Template:
         ends = filter(None, [far, vars(process).get("_mos_channel")])
         attributes = {it: vars(process).get(it) for it in OWN_ATTRIBUTES}
         reply = self.ask("start", attributes, fds=[it.fileno() for it in ends])
-        if reply is None:
+        if reply is None and self.has_replied:
             raise TemplateEndedError("the process that starts workers has ended")
         if not isinstance(reply, int):
-            raise OSError(reply)
+            raise OSError(reply or "no process could be forked to start them")
         return Popen(self, reply, status)
 
     def has_more_files(self, pool: Adapter) -> bool:

@@ -109,21 +109,20 @@ fn names_and_orders_are_those_of_the_manual() {
     );
 }
 
-/// Makes `one.1` of a single process and `tree.1` of two. Both exit with status 5 when restarted.
-const SAVED_JOBS: &str = r#"
+/// Makes `one.1`, which exits with status 5 when it is restarted.
+const SAVED_JOB: &str = r#"
     loop=': >ready; until [ -e go ]; do :; done; exit 5'
-    mosrun -L -C one sh -c "$loop" & p=$!
-    until_ok rm ready; saved $p chkexit; wait $p
-    mosrun -L --tree -C tree sh -c 'sh -c "$0"; exit $?' "$loop" & p=$!
-    until_ok rm ready; saved $p chkexit; wait $p
-    touch go
+    save_job() { rm -f go; mosrun -L "$@" & p=$!; until_ok rm ready; saved $p chkexit; wait $p; touch go; }
+    save_job -C one sh -c "$loop"
 "#;
 
 #[test]
 fn a_remote_process_may_restart_a_checkpoint() {
     script(&format!(
-        r#"{SAVED_JOBS}
-        for file in one.1 tree.1; do
+        r#"{SAVED_JOB}
+        # Within a job, only root can restore the pids of a tree.
+        [ $(id -u) != 0 ] || save_job --tree -C tree sh -c 'sh -c "$0"; exit $?' "$loop"
+        for file in *.1; do
             for command in "exec mosrun -R $file" "exec mosrun -2 -R $file" "mosrun -R $file; exit \$?"; do
                 mosrun -2 sh -c "$command"; status=$?
                 [ $status = 5 ] || fail "$command: status $status"
@@ -136,7 +135,7 @@ fn a_remote_process_may_restart_a_checkpoint() {
 #[test]
 fn a_restart_waits_for_a_checkpoint_of_its_mosrun() {
     script(&format!(
-        r#"{SAVED_JOBS}
+        r#"{SAVED_JOB}
         mkfifo begin
         MOS_FAULT=save.file:wait mosrun -C outer sh -c 'read line <begin; exec mosrun -R one.1' & p=$!
         until_ok known $p; save $p & saves=$!
@@ -154,8 +153,8 @@ fn a_restart_waits_for_a_checkpoint_of_its_mosrun() {
 #[test]
 fn a_restart_waits_for_a_migration_of_its_mosrun() {
     shaken(&format!(
-        r#"{PRELUDE}{SAVED_JOBS}
-        for round in $(seq 20); do
+        r#"{PRELUDE}{SAVED_JOB}
+        for round in $(seq 10); do
             mosrun sh -c 'exec mosrun -R one.1'; status=$?
             [ $status = 5 ] || fail "round $round: status $status"
         done

@@ -6,7 +6,7 @@ import signal
 import sys
 import time
 from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 FORK = multiprocessing.get_context("fork")
@@ -58,10 +58,20 @@ def with_executor():
             return True
 
 
+@contextmanager
+def without_growth():
+    """A pool with an initializer grows if its first task takes a second."""
+    growth = sys.modules["_mos_growth"]
+    interval, growth.INTERVAL = growth.INTERVAL, 1000
+    yield
+    growth.INTERVAL = interval
+
+
 def with_missing_initializers():
     earlier = copies()
     executor = ProcessPoolExecutor(mp_context=FORK, initializer=int)
-    executor.submit(int).result()
+    with without_growth():
+        executor.submit(int).result()
     kill_template(earlier)
     try:
         executor.shutdown()
@@ -77,8 +87,9 @@ def continue_first_worker():
 def with_terminated_workers():
     """The first worker dies with the queue's lock, after the others have been started."""
     executor = ProcessPoolExecutor(mp_context=FORK, initializer=continue_first_worker)
-    for _ in range(2):
-        executor.submit(int).result()
+    with without_growth():
+        for _ in range(2):
+            executor.submit(int).result()
     (first,) = multiprocessing.active_children()
     while executor._call_queue._rlock._semlock._get_value():
         time.sleep(0.02)
@@ -92,5 +103,7 @@ def with_terminated_workers():
 
 with ProcessPoolExecutor(1, FORK) as outer:
     for case in sys.argv[1:]:
-        assert outer.submit(globals()[case]).result(), case
+        # Before Python 3.9, an executor with an initializer starts all workers at once.
+        if sys.version_info >= (3, 9) or case in ("with_pool", "with_executor"):
+            assert outer.submit(globals()[case]).result(), case
 print("ok")
