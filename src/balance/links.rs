@@ -9,6 +9,7 @@ use std::net::Ipv4Addr;
 use super::estimate::TYPICAL_WORK;
 use super::model::{Costs, Process, Site};
 use crate::gossip::Time;
+pub(crate) use crate::wire::events::Link;
 
 /// Sequential round trips of a migration, most of them with the process stopped.
 const MIGRATION_TRIPS: f64 = 35.0;
@@ -29,11 +30,15 @@ const FUTILE_MIGRATIONS: f64 = 4.0;
 const BACKOFF: Time = 60_000;
 const MAX_DOUBLINGS: u32 = 6;
 
-/// The path from this node to another.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Link {
-    pub round_trip_s: f64,
-    pub mb_per_s: f64,
+/// What a path costs a process whose syscalls are all counted. Without a link, these are the `fixed` costs.
+pub(super) fn costs_over(link: Option<Link>, fixed: Costs) -> Costs {
+    link.map_or(fixed, |link| Costs {
+        move_s: fixed.move_s + MIGRATION_TRIPS * link.round_trip_s,
+        start_s: fixed.start_s + START_TRIPS * link.round_trip_s,
+        move_mb_per_s: link.mb_per_s,
+        call_s: fixed.call_s + link.round_trip_s,
+        call_mb_per_s: link.mb_per_s,
+    })
 }
 
 /// The recent I/O of a guest, as measured.
@@ -85,6 +90,10 @@ impl Links {
         }
     }
 
+    pub fn measured(&self) -> Vec<(Ipv4Addr, Link)> {
+        Vec::from_iter(self.measured.iter().map(|(node, link)| (*node, *link)))
+    }
+
     pub fn is_empty(&self) -> bool {
         self.measured.is_empty()
     }
@@ -96,13 +105,7 @@ impl Links {
 
     /// The costs of `node` for a process whose syscalls are all counted.
     pub fn costs(&self, node: Ipv4Addr, fixed: Costs) -> Costs {
-        self.measured.get(&node).map_or(fixed, |link| Costs {
-            move_s: fixed.move_s + MIGRATION_TRIPS * link.round_trip_s,
-            start_s: fixed.start_s + START_TRIPS * link.round_trip_s,
-            move_mb_per_s: link.mb_per_s,
-            call_s: fixed.call_s + link.round_trip_s,
-            call_mb_per_s: link.mb_per_s,
-        })
+        costs_over(self.measured.get(&node).copied(), fixed)
     }
 
     /// The costs of `node` for a process that runs `here`. The path from a third node to a guest's

@@ -18,7 +18,7 @@ mod sharing;
 mod stream;
 
 pub use balancer::{Asking, Balancer, Choice, Granted, Subject};
-pub(crate) use estimate::typical_s;
+pub(crate) use estimate::Server;
 pub use freezing::{Candidate, FreezeOrder, FreezeRules, Freezer};
 pub(crate) use links::{Link, Links, Observed};
 pub use model::{Bound, Costs, Process, Site};

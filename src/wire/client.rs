@@ -8,6 +8,8 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
+
 use super::codec;
 use super::control::{FromMosd, NodeInfo, ToMosd};
 use super::cpu::Cpu;
@@ -343,6 +345,16 @@ impl Client {
             Ok((answer, _)) => Ok(answer),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(silent()),
             Err(error) => Err(error),
+        }
+    }
+
+    /// The answer to an extension that has a type of its own.
+    pub(super) fn answer_as<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+        loop {
+            if let Some(frame) = self.buffer.take()? {
+                return Ok(codec::decode(&frame.payload)?);
+            }
+            self.fill()?;
         }
     }
 

@@ -49,6 +49,15 @@ pub(crate) enum Event {
     /// From the node's owner: sends the guests to other servers, as far as they fit. The answer is
     /// a `FromMosd::Lasts` that tells whether any is migrating.
     Disperse,
+    /// Asks for the links that mosd has measured. The answer is a `Vec<(Ipv4Addr, Link)>`, and no `FromMosd`.
+    Links,
+}
+
+/// The path from this node to another.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Link {
+    pub round_trip_s: f64,
+    pub mb_per_s: f64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -77,6 +86,11 @@ impl Client {
             FromMosd::World { own, .. } => Ok(own),
             _ => Err(io::ErrorKind::InvalidData.into()),
         }
+    }
+
+    pub(crate) fn links(&mut self) -> io::Result<Vec<(Ipv4Addr, Link)>> {
+        self.send_event(&Event::Links)?;
+        self.answer_as()
     }
 
     pub(crate) fn send_event(&mut self, event: &Event) -> io::Result<()> {

@@ -42,6 +42,14 @@ fn post_copy_continues_after_an_outage() {
 }
 
 #[test]
+fn a_recovery_avoids_a_slow_link() {
+    let tun = std::fs::File::options().write(true).open("/dev/net/tun");
+    if require::that(tun.is_ok(), "/dev/net/tun") {
+        SWITCH.expect("outage/near", &["continues on 10.87.0.4", "status 0"]);
+    }
+}
+
+#[test]
 fn random_faults_lose_only_the_jobs_of_a_crashed_node() {
     if require::tools(&["nft"]) {
         alone(|| SWITCH.expect("outage/soak", &["all jobs are accounted for"]));

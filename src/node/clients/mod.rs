@@ -15,6 +15,7 @@ use std::{fmt, io};
 
 use mio::net::{UnixListener, UnixStream};
 use mio::{Interest, Registry, Token};
+use serde::Serialize;
 
 use crate::event::local::{LocalConn, Turn};
 use crate::sys::ids::Pid;
@@ -322,11 +323,23 @@ impl Clients {
 
     /// Sends a message. On failure, returns the client that must be disconnected.
     pub fn send(&mut self, Message { to, mut body, fd }: Message) -> Result<(), ClientId> {
+        if let Some(client) = self.table.get_mut(&to) {
+            client.namespace.translate_reply(&mut body);
+        }
+        self.send_verbatim(to, &body, fd)
+    }
+
+    /// Like [`Clients::send`], for a body of any type. Pids are not translated.
+    pub(crate) fn send_verbatim(
+        &mut self,
+        to: ClientId,
+        body: &impl Serialize,
+        fd: Option<OwnedFd>,
+    ) -> Result<(), ClientId> {
         let Some(client) = self.table.get_mut(&to) else {
             return Ok(());
         };
-        client.namespace.translate_reply(&mut body);
-        client.conn.send(&body, fd).map_err(|error| {
+        client.conn.send(body, fd).map_err(|error| {
             log::info!("client {to} dropped: {error}");
             to
         })

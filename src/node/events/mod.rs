@@ -108,6 +108,7 @@ impl EventLog {
             | Event::NodesLacking(_)
             | Event::CpuModels
             | Event::Disperse
+            | Event::Links
             | Event::NextStartNeeds(_) => {}
             Event::BatchStarted { node, command } => {
                 let part = node.map_or(Part::Local, |node| Part::Caller { node });

@@ -62,6 +62,12 @@ impl Server {
                     self.sched.expect_needs(client, needs)
                 }
                 Incoming::Extension(Event::Disperse) => self.disperse(client, peer.uid),
+                Incoming::Extension(Event::Links) => {
+                    let links = self.sched.links().measured();
+                    if let Err(client) = self.clients.send_verbatim(client, &links, None) {
+                        self.disconnect(client);
+                    }
+                }
                 Incoming::Extension(event) => {
                     if let Event::Process {
                         pid,

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use super::returns::{SMALL, is_running, resident};
-use crate::balance::{Site, typical_s};
+use crate::balance::Server;
 use crate::home::warden::Warden;
 use crate::home::warden::link::nodes;
 use crate::home::warden::memory::{Demand, Excess, Regrowth, Usage};
@@ -15,7 +15,6 @@ use crate::home::warden::tree::{Process, children_of, next_scan};
 use crate::sys::ids::Pid;
 use crate::sys::{tracked, unix};
 use crate::wire::control::{Frozen, Target};
-use crate::wire::load::Load;
 
 /// The pause after a shortage that no departure can relieve.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -110,7 +109,7 @@ impl Warden {
         if excess.choose(&workers).is_none() {
             return;
         }
-        let (mut servers, mut has_sent) = (nodes::servers().unwrap_or_default(), false);
+        let (mut servers, mut has_sent) = (nodes::candidates(), false);
         while let Some(at) = excess.choose(&workers) {
             let (pid, bytes) = workers.swap_remove(at);
             if self.may_displace(pid, now) && self.displace(pid, &mut servers, now) {
@@ -170,7 +169,7 @@ impl Warden {
         if !self.movers.iter().any(|(_, it)| it.departure().is_some())
             && let Some(&(pid, _)) = self.displaceable(which, now).first()
         {
-            self.displace(pid, &mut nodes::servers().unwrap_or_default(), now);
+            self.displace(pid, &mut nodes::candidates(), now);
         }
     }
 
@@ -201,7 +200,7 @@ impl Warden {
     }
 
     /// Returns false if no server has room.
-    fn displace(&mut self, pid: Pid, servers: &mut [(Ipv4Addr, Load)], now: Instant) -> bool {
+    fn displace(&mut self, pid: Pid, servers: &mut [Server], now: Instant) -> bool {
         let server = server_for(resident(pid) + self.below_peak(pid), servers);
         if let Some(node) = server {
             log::debug!("process {pid} leaves for {node} to make room at home");
@@ -214,16 +213,14 @@ impl Warden {
 
 /// Takes `bytes` of a server's room, preferably a fast one's. The choice is random, because a node
 /// may refuse the process, and because its report does not show the latest arrivals.
-pub(super) fn server_for(bytes: u64, servers: &mut [(Ipv4Addr, Load)]) -> Option<Ipv4Addr> {
+pub(super) fn server_for(bytes: u64, servers: &mut [Server]) -> Option<Ipv4Addr> {
     let megabytes = u32::try_from(bytes >> 20).ok()?;
-    let roomy = servers.iter_mut().filter(|it| it.1.room_mb() > megabytes);
-    let rated = roomy.map(|it| {
-        (
-            unix::chance() / typical_s(&Site::new(it.0, &it.1)).powi(2),
-            it,
-        )
-    });
-    let (_, (node, load)) = rated.max_by(|a, b| a.0.total_cmp(&b.0))?;
-    load.mem_free -= megabytes;
-    Some(*node)
+    let roomy = servers
+        .iter_mut()
+        .filter(|it| it.load.room_mb() > megabytes);
+    let rating = |it: &Server| unix::chance() / it.typical_s(megabytes.into(), 0).powi(2);
+    let rated = roomy.map(|it| (rating(it), it));
+    let (_, server) = rated.max_by(|a, b| a.0.total_cmp(&b.0))?;
+    server.load.mem_free -= megabytes;
+    Some(server.node)
 }

@@ -86,7 +86,7 @@ impl Warden {
         let cluster = Cluster {
             home: self.home(),
             home_room_mb: home_room_mb(pid).min(self.memory.unused_share(&self.tree) >> 20),
-            servers: &nodes::servers().unwrap_or_default(),
+            servers: &nodes::candidates(),
         };
         match self.recoveries.next(pid, &cluster, now)? {
             None if has_termination_request(pid) => Err(GiveUp::Cancelled),

@@ -327,8 +327,8 @@ impl Warden {
         let Some(process) = self.tree.get(pid).filter(|it| !it.has_request()) else {
             return true;
         };
-        let mut servers = nodes::servers().unwrap_or_default();
-        servers.retain(|it| Some(it.0) != process.node());
+        let mut servers = nodes::candidates();
+        servers.retain(|it| Some(it.node) != process.node());
         let server = server_for(demand.largest(), &mut servers);
         if let Some(node) = server {
             self.submit(pid, Request::queued(Target::Node(node)));

@@ -1,10 +1,12 @@
 //! Queries about nodes. Each uses its own connection to mosd.
 
+use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, Seek, Write};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use crate::balance::Server;
 use crate::config::Hosts;
 use crate::config::{Named, Paths, UserView};
 use crate::link::control;
@@ -58,8 +60,31 @@ pub fn in_cluster(number: u32) -> bool {
 
 /// The other nodes of this cluster that accept guests.
 pub fn servers() -> io::Result<Vec<(Ipv4Addr, Load)>> {
-    let mut client = Client::connect(&Paths::from_env())?;
+    ask_for_servers(&mut connect()?)
+}
+
+/// The same with their links, for choosing among them. There are none if mosd does not answer.
+pub(crate) fn candidates() -> Vec<Server> {
+    let ask = |mut client| Ok((ask_for_servers(&mut client)?, client));
+    let Ok((servers, mut client)) = connect().and_then(ask) else {
+        return Vec::new();
+    };
+    // This comes last, because an older mosd closes the connection.
+    let links: HashMap<_, _> = client.links().into_iter().flatten().collect();
+    Vec::from_iter(servers.into_iter().map(|(node, load)| Server {
+        node,
+        load,
+        link: links.get(&node).copied(),
+    }))
+}
+
+fn connect() -> io::Result<Client> {
+    let client = Client::connect(&Paths::from_env())?;
     client.set_timeout(Some(Duration::from_secs(2)))?;
+    Ok(client)
+}
+
+fn ask_for_servers(client: &mut Client) -> io::Result<Vec<(Ipv4Addr, Load)>> {
     let (FromMosd::Status { me, nodes, .. }, FromMosd::World { own, .. }) =
         (client.ask(&ToMosd::Status)?, client.ask(&ToMosd::World)?)
     else {
@@ -80,9 +105,7 @@ pub(crate) fn mosd_pid() -> io::Result<Pid> {
 
 /// The load of this node.
 pub(crate) fn own_load() -> Option<Load> {
-    let mut client = Client::connect(&Paths::from_env()).ok()?;
-    client.set_timeout(Some(Duration::from_secs(2))).ok()?;
-    let FromMosd::Status { me, .. } = client.ask(&ToMosd::Status).ok()? else {
+    let FromMosd::Status { me, .. } = connect().ok()?.ask(&ToMosd::Status).ok()? else {
         return None;
     };
     me.load.map(|(load, _)| load)

@@ -6,11 +6,10 @@ use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use crate::balance::{Site, typical_s};
+use crate::balance::Server;
 use crate::sys::ids::Pid;
 use crate::sys::outage::NETWORK_TIMEOUT;
 use crate::sys::timeout::scaled;
-use crate::wire::load::Load;
 
 /// A process is recovered at most this often within [`LOSS_WINDOW`].
 const MAX_LOSSES: usize = 10;
@@ -52,7 +51,7 @@ pub struct Cluster<'a> {
     /// What a process may take there.
     pub home_room_mb: u64,
     /// The other nodes that accept guests.
-    pub servers: &'a [(Ipv4Addr, Load)],
+    pub servers: &'a [Server],
 }
 
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -240,20 +239,17 @@ impl Recoveries {
             !pending.tried.contains(&node) && placed(node).sum::<u64>() + loss.needs_mb <= room_mb
         };
         let best_server = |has_failed| {
-            let servers = cluster.servers.iter().filter(|(node, load)| {
-                self.failures.contains_key(node) == has_failed
-                    && suits(*node, load.room_mb().into())
+            let servers = cluster.servers.iter().filter(|it| {
+                self.failures.contains_key(&it.node) == has_failed
+                    && suits(it.node, it.load.room_mb().into())
             });
-            let rated = servers.map(|(node, load)| {
-                let mut site = Site::new(*node, load);
-                site.running += placed(*node).count() as f64;
-                (typical_s(&site), *node)
-            });
+            let seconds = |it: &Server| it.typical_s(loss.needs_mb, placed(it.node).count());
+            let rated = servers.map(|it| (seconds(it), it.node));
             rated.min_by(|a, b| a.0.total_cmp(&b.0)).map(|it| it.1)
         };
         // What has exhausted the memory of a server would exhaust that of a smaller home.
-        let is_smaller = |(node, load): &(_, Load)| {
-            Some(*node) == loss.node && u64::from(load.mem_total) < cluster.home_room_mb
+        let is_smaller = |it: &Server| {
+            Some(it.node) == loss.node && u64::from(it.load.mem_total) < cluster.home_room_mb
         };
         let home = Some(cluster.home)
             .filter(|home| suits(*home, cluster.home_room_mb))
@@ -279,6 +275,8 @@ impl Recoveries {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::balance::Link;
+    use crate::wire::load::Load;
 
     const TIMEOUT: Duration = Duration::from_secs(100);
     const LOSS: Loss = Loss {
@@ -293,19 +291,27 @@ mod tests {
         Ipv4Addr::new(10, 0, 0, number)
     }
 
-    /// Home has room for one process, and each server for two.
+    /// It has room for two processes of the size of [`LOSS`].
+    fn server(number: u8) -> Server {
+        Server {
+            node: node(number),
+            load: Load {
+                speed: Load::STANDARD_SPEED,
+                cpus: 1,
+                mem_total: 1000,
+                mem_free: 900,
+                ..Load::default()
+            },
+            link: None,
+        }
+    }
+
+    /// Home has room for one process.
     fn next(recoveries: &mut Recoveries, pid: i32, now: Instant) -> Result<Option<u8>, GiveUp> {
-        let load = Load {
-            speed: Load::STANDARD_SPEED,
-            cpus: 1,
-            mem_total: 1000,
-            mem_free: 900,
-            ..Load::default()
-        };
         let cluster = Cluster {
             home: node(1),
             home_room_mb: 500,
-            servers: &[2, 3, 4].map(|it| (node(it), load)),
+            servers: &[2, 3, 4].map(server),
         };
         Ok(recoveries
             .next(Pid(pid), &cluster, now)?
@@ -350,6 +356,31 @@ mod tests {
             next(&mut recoveries, 8, now + TIMEOUT),
             Err(GiveUp::NoNode(400))
         );
+    }
+
+    #[test]
+    fn a_slow_link_is_used_once_it_saves_more_than_the_transfer_takes() {
+        let link = Some(Link {
+            round_trip_s: 0.025,
+            mb_per_s: 6.0,
+        });
+        let cluster = Cluster {
+            home: node(1),
+            home_room_mb: 0,
+            servers: &[Server { link, ..server(3) }, server(4)],
+        };
+        let nodes = |needs_mb| {
+            let (mut recoveries, now) = (Recoveries::default(), Instant::now());
+            [1, 2, 3].map(Pid).map(|pid| {
+                let loss = Loss { needs_mb, ..LOSS };
+                recoveries.begin(pid, loss, now, TIMEOUT).unwrap();
+                let node = recoveries.next(pid, &cluster, now).unwrap();
+                node.unwrap().octets()[3]
+            })
+        };
+        assert_eq!(nodes(10), [4, 3, 4]);
+        assert_eq!(nodes(90), [4, 4, 3]);
+        assert_eq!(nodes(200), [4, 4, 4]);
     }
 
     /// How long a recovery lasts if each attempt fails, and why it is given up.
