@@ -4,10 +4,12 @@ for node in 3 4; do
     ip rule add priority 1 iif lo to 10.87.0.$node lookup main
     ip rule add priority 1 iif cable from 10.87.0.$node lookup local
 done
-crash 5
-crash 2
+# With --cpus, the servers do not count other tests as their load.
+start_mosd() { on "$1" mosd -f --no-balance --cpus 1 >>"mosd-$1" 2>&1 & }
+for node in 2 4 5; do crash $node; done
 echo 20000 >node-2/etc/mosix/speed
 boot 2
+boot 4
 # Only a mosd that balances tests the bandwidth.
 pid=$MOSIX_ROOT/etc/mosix/var/mosd.pid
 kill "$(cat "$pid")"
