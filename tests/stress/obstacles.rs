@@ -1,16 +1,14 @@
 //! `mosrun --summary` names the obstacle of real jobs, and its remedy helps.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::support::bed::TWO_MACHINES;
+use crate::support::process::alone;
 
 fn expect(case: &str) {
-    // One job would be the obstacle of another.
-    static TURN: Mutex<()> = Mutex::new(());
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let (lines, limit) = (["recognized", "remedied"], Duration::from_secs(300));
-    TWO_MACHINES.expect_with("obstacles", &[("CASE", case)], limit, &lines);
+    // Any other test would be the job's obstacle.
+    alone(|| TWO_MACHINES.expect_with("obstacles", &[("CASE", case)], limit, &lines));
 }
 
 #[test]
