@@ -433,6 +433,35 @@ fn a_rollback_during_stashing_leaves_the_process_running_and_migratable() {
     }
 }
 
+/// The kernel would answer a repeated wait with `EINVAL`.
+#[test]
+fn a_rollback_resumes_a_wait_for_a_semaphore_or_message() {
+    let text = r#"
+        cat >wait.pl <<'END'
+$| = 1;
+print $id = $ARGV[0] eq "s" ? semget 0, 1, 0600 : msgget 0, 0600;
+$ok = $ARGV[0] eq "s" ? semop $id, pack "s3", 0, -1, 0 : msgrcv $id, $_, 9, 0, 0;
+print STDERR $ok ? "ok" : $!{EIDRM} ? "removed" : $!;
+END
+        stopped_host() { pgrep -r T -f '^mos-host' -P $(pgrep -d, -P $PPID); }
+        waits() { grep -E '^(65|70|220) ' /proc/$p/syscall; }
+        leave() { until_ok waits; move $p 2; until_ok stopped_host; }
+        roll_back() { kill -9 $(stopped_host); }
+        post() { perl -e '$ARGV[0] eq "s" ? semop $ARGV[1], pack "s3", 0, 1, 0 : msgsnd $ARGV[1], pack("q", 1), 0' $kind $(cat id); }
+        for kind in s q; do
+            for expected in removed ok; do
+                mosrun --survive -L perl wait.pl $kind >id 2>result & p=$!
+                leave; roll_back; until_ok at_home $p; leave
+                if [ $expected = ok ]; then post; else ipcrm -$kind $(cat id); fi
+                roll_back; wait $p
+                [ $expected != ok ] || ipcrm -$kind $(cat id)
+                [ "$(cat result)" = $expected ] || fail "$kind: $(cat result) instead of $expected"
+            done
+        done
+        "#;
+    with_fault("recovery.journal:stop", text);
+}
+
 /// A mapping that stayed in the range of the stubs would keep it at home for good.
 #[test]
 fn a_process_migrates_again_after_its_host_died_with_an_unregistered_undo_list() {

@@ -31,6 +31,8 @@ unsafe extern "C" {
     static mos_stub_timed_call: u8;
     static mos_stub_timed_made: u8;
     static mos_stub_timed_end: u8;
+    static mos_stub_ipc_wait: u8;
+    static mos_stub_ipc_wait_end: u8;
     #[cfg(test)]
     static mos_stub_call_end: u8;
     #[cfg(test)]
@@ -93,6 +95,11 @@ pub(super) fn timed() -> TimedCode {
         made: offset(&raw const mos_stub_timed_made),
         end: offset(&raw const mos_stub_timed_end),
     }
+}
+
+/// The offsets of the code of [`super::ipc_wait`], which starts with its syscall.
+pub(super) fn ipc_wait() -> std::ops::Range<u64> {
+    offset(&raw const mos_stub_ipc_wait)..offset(&raw const mos_stub_ipc_wait_end)
 }
 
 /// Where the `syscall` instructions of abortable and of other calls ended up.
@@ -237,6 +244,8 @@ global_asm!(
     eintr = const libc::EINTR,
     efault = const libc::EFAULT,
     eagain = const libc::EAGAIN,
+    eidrm = const libc::EIDRM,
+    einval = const libc::EINVAL,
     write = const libc::SYS_write,
     close = const libc::SYS_close,
     rt_sigaction = const libc::SYS_rt_sigaction,

@@ -275,6 +275,17 @@
     mov eax, {exit_group}
     syscall
 
+/* See ipc_wait.rs. Like timed.s, this changes neither the flags nor the stack. */
+    .globl mos_stub_ipc_wait, mos_stub_ipc_wait_end
+mos_stub_ipc_wait:
+    syscall
+    lea rcx, [rax + {einval}]
+    jrcxz 1f
+    jmp .Lstub_timed_made
+1:  mov rax, -{eidrm}
+    jmp .Lstub_timed_made
+mos_stub_ipc_wait_end:
+
 .Lstub_lost_name:
     .asciz "/proc/self/lost"
 

@@ -17,6 +17,7 @@ mod code;
 mod data;
 pub(crate) mod file_state;
 pub mod frame;
+pub(crate) mod ipc_wait;
 pub mod layout;
 pub mod rest;
 pub(crate) mod script;

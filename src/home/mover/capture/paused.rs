@@ -4,7 +4,7 @@ use std::io;
 use std::ops::{Deref, DerefMut};
 
 use crate::home::mover::capture::seize::{self, Held, HeldThread};
-use crate::home::mover::interrupted::lasting;
+use crate::home::mover::interrupted::{lasting, transfers_back};
 use crate::image::Area;
 use crate::image::format::calls::Calls;
 use crate::sys::stub::Snapshot;
@@ -56,12 +56,13 @@ impl Paused {
         let woken = lasting::woken(self.pid, saved, &actions)?.into_iter();
         let frames = Vec::from_iter(woken.map(|(thread, _, regs)| {
             let at = thread.stub + FRAME;
-            (at, seize::frame(thread, &regs, at))
+            (thread.stub, seize::frame(thread, &regs, at))
         }));
-        for (at, frame) in frames {
+        for (stub, frame) in frames {
             // This fails if the stubs have resumed the program or have another owner.
             self[0].deputy.raw_call(abi::SYS_GETPID, [0; 6])?;
-            mem::write_all(self.pid, at, &frame)?;
+            mem::write_all(self.pid, stub + FRAME, &frame)?;
+            transfers_back::close(self.pid, stub)?;
         }
         Ok(())
     }

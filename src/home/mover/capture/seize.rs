@@ -201,6 +201,7 @@ fn enter(
             data.connect_abstract(&name).greeting(&greeting).lost(lost)
         })?;
         if goes_on != GoesOn::Itself {
+            transfers_back::close(pid, thread.stub)?;
             let (regs, at) = (
                 lasting::goes_on(pid, thread.stub, thread)?,
                 thread.stub + FRAME,
@@ -257,7 +258,7 @@ pub fn write_stub(
     let room = at + FRAME + (frame.len() as u64).next_multiple_of(8)..at + FRAME + FRAME_SIZE;
     let rest = match thread.resume {
         Resume::Written { .. } => transfers_back::comes_with(pid, at, thread, room)?,
-        _ => None,
+        _ => times::repeat_ipc_wait(pid, thread)?,
     };
     let frame = rest.map_or(frame, |regs| {
         self::frame(thread, &regs.to_array(), at + FRAME)

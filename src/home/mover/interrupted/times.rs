@@ -15,6 +15,7 @@ use crate::image::Thread;
 use crate::migrate::deputy::Deputy;
 use crate::migrate::deputy::{ipc, sockets};
 use crate::migrate::tracee;
+use crate::sys::ipc::is_wait as is_ipc_wait;
 use crate::sys::regs::index::{R8, R10, RAX, RDI, RDX, RIP, RSI, RSP};
 use crate::sys::regs::{Interrupted, Regs, SYSCALL_LEN};
 use crate::sys::stub::rest::Rest;
@@ -55,16 +56,20 @@ pub fn leaves(pid: i32, thread: &mut Thread, begun: &Begun) -> io::Result<()> {
 pub fn take_out(tid: i32, begun: &mut Begun) -> io::Result<()> {
     let regs = tracee::regs(tid)?;
     let offset = regs.rip & (STUB_SIZE - 1);
+    let base = regs.rip - offset;
+    let in_ipc_wait = stub::ipc_wait::as_timed(offset, &regs);
+    let (offset, regs) = in_ipc_wait.unwrap_or((offset, regs));
     if !stub::is_inside(regs.rip) || !timed::holds(offset) {
         return Ok(());
     }
-    let base = regs.rip - offset;
     let kept = transfers_back::read(tid, base)?;
     if kept.open != TIMED {
         return Ok(());
     }
     let there = kept.in_timed_call(offset, &regs);
     match there.interrupted() {
+        // Its timeout is the program's own.
+        _ if in_ipc_wait.is_some() => {}
         Interrupted::Repeat { nr } | Interrupted::Block { nr } if nr == kept.nr => {
             begun.ends(tid, kept.nr, kept.until);
         }
@@ -195,8 +200,31 @@ pub fn comes(
     }
     (again.regs[RAX], again.regs[RIP]) = (again.nr, base + begin);
     let kept = Rest {
+        until,
+        ..saved_call(pid, thread.tid, nr, regs)
+    };
+    transfers_back::keep(pid, base, &kept).ok()?;
+    Some(again)
+}
+
+/// The registers with which a rollback repeats a wait for a System V object. `None` if `thread` is in no such wait.
+pub(crate) fn repeat_ipc_wait(pid: i32, thread: &Thread) -> io::Result<Option<Regs>> {
+    let Some((nr, _)) = thread.interrupted.filter(|it| is_ipc_wait(it.0)) else {
+        return Ok(None);
+    };
+    let regs = thread.registers()?;
+    transfers_back::keep(pid, thread.stub, &saved_call(pid, thread.tid, nr, &regs))?;
+    Ok(Some(Regs {
+        rip: thread.stub + stub::ipc_wait::begin(),
+        ..Regs::from_array(regs)
+    }))
+}
+
+/// What the stub needs to return to the program, whose `regs` are those before the syscall.
+fn saved_call(pid: i32, tid: i32, nr: u64, regs: &[u64; 27]) -> Rest {
+    Rest {
         open: TIMED,
-        tid: thread.tid,
+        tid,
         pid,
         rdi: regs[RDI],
         rsi: regs[RSI],
@@ -206,11 +234,8 @@ pub fn comes(
         next: regs[RIP] + SYSCALL_LEN,
         rsp: regs[RSP],
         nr,
-        until,
         ..Rest::default()
-    };
-    transfers_back::keep(pid, base, &kept).ok()?;
-    Some(again)
+    }
 }
 
 /// Has a stopped thread that was taken out of such a call go on with it, in the stub at `base`.
