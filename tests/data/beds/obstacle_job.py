@@ -6,7 +6,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 CASE, IS_FIXED = sys.argv[1], len(sys.argv) > 2
-STEPS = 20_000_000
+STEPS = int(os.environ["STEPS"])
 
 
 def compute(steps, data=b""):
@@ -62,7 +62,7 @@ if __name__ == "__main__":
         "threads": spread if IS_FIXED else threads,
         "size": lambda: spread(size=None if IS_FIXED else 1),
         "start": lambda: spread(method="spawn", steps=STEPS // 4),
-        "memory": lambda: spread(keep, tasks=96),
+        "memory": lambda: spread(keep, tasks=192, steps=2 * STEPS),
         "writes": lambda: spread(write, steps=STEPS // 4),
         # Start-up takes seconds on the slow link, and must remain a small part.
         "data": lambda: spread(

@@ -6,6 +6,9 @@ export XDG_CACHE_HOME="$D/cache" MOS_PROGRAMS=
 python=$(python3 -c 'import sys; print(sys.executable)')
 PATH=${python%/*}:$PATH
 job="${scenario%/*}/obstacle_job.py"
+# A job computes for four seconds on any machine. In a shorter one, start-up would be the obstacle.
+export STEPS=$(python3 -c 'import time, timeit
+print(int(8e6 / timeit.timeit("x = x * 48271 % 2147483647", "x = 1", time.process_time, 2_000_000)))')
 cpus=$(($(nproc --all) * 3 + 3))
 
 stop='pid=$MOSIX_ROOT/etc/mosix/var/mosd.pid; kill $(cat $pid); flock $pid true'
