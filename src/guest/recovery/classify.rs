@@ -13,9 +13,12 @@ use crate::image::capture::forwarded::has_robust_mutex;
 use crate::image::format::ranges::Range;
 use crate::image::store::journal::Mode;
 use crate::migrate::deputy::sockets;
+use crate::sys::abi::DefaultAction;
 use crate::sys::ids::Fd;
+use crate::sys::mem::word64;
 use crate::sys::stub::stage::journal::{COUNTED, LOGGED};
 use crate::sys::{abi, limits, process};
+use crate::syscall::interrupted::timeouts::held_back;
 use crate::syscall::queue::is_queue_call;
 use crate::syscall::traces::{self, Trace};
 use crate::syscall::{self, Follows, GuestMemory, fork, futex, table};
@@ -99,6 +102,8 @@ pub(super) fn classify(
         ("personality", _) if is_mirrored(call) => UNSUPPORTED,
         _ if is_mirrored(call) => Need::Point((0, 0)),
         ("rt_sigaction", _) if may_discard_signal(current, call) => Need::Point((0, 0)),
+        // A recovery would deliver these signals before the wait.
+        ("ppoll" | "pselect6", _) if blocks_further_signals(current, call) => Need::Point((0, 0)),
         _ if opens_below(current, call, b"/proc/mosix/m") => Need::Commit("it uses a mailbox"),
         _ => match traces::trace(call.nr, &call.args) {
             Trace::Nothing => Need::Nothing,
@@ -133,11 +138,20 @@ fn may_discard_signal(current: &Current, call: &Syscall) -> bool {
     let [signo @ 1..=64, new @ (1..), ..] = call.args else {
         return false;
     };
-    current.thread().mask() & abi::bit(signo as i32) != 0
-        && current
-            .memory()
-            .read_vec(new, 8)
-            .is_ok_and(|it| it == abi::SIG_IGN.to_le_bytes())
+    let signo = signo as i32;
+    let ignores = |action: Vec<u8>| match word64(&action, 0) {
+        abi::SIG_DFL => {
+            signo == libc::SIGCONT || abi::default_action(signo) == DefaultAction::Ignore
+        }
+        handler => handler == abi::SIG_IGN,
+    };
+    let mut masks = current.threads().iter().map(Thread::mask);
+    masks.any(|mask| mask & abi::bit(signo) != 0)
+        && current.memory().read_vec(new, 8).is_ok_and(ignores)
+}
+
+fn blocks_further_signals(current: &Current, call: &Syscall) -> bool {
+    held_back(call.nr, &call.args, &current.memory()) & !current.thread().mask() != 0
 }
 
 /// A recovery removes new file mappings, but cannot restore what they have replaced.

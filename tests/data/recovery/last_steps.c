@@ -62,13 +62,17 @@ static long interrupted_wait(void) {
     return result + 10 * signals;
 }
 
-static long discarded_signal(void) {
+static long discard(int signo, void (*action)(int)) {
     sigset_t set;
-    sigemptyset(&set), sigaddset(&set, SIGUSR1), sigprocmask(SIG_BLOCK, &set, NULL);
-    raise(SIGUSR1), sigpending(&set), signal(SIGUSR1, SIG_IGN);
+    sigemptyset(&set), sigaddset(&set, signo), sigprocmask(SIG_BLOCK, &set, NULL);
+    raise(signo), sigpending(&set), signal(signo, action);
     await_loss();
-    return sigismember(&set, SIGUSR1);
+    return sigismember(&set, signo);
 }
+
+static long discarded_signal(void) { return discard(SIGUSR1, SIG_IGN); }
+static long discarded_by_default(void) { return discard(SIGURG, SIG_DFL); }
+static long discarded_sigcont(void) { return discard(SIGCONT, SIG_DFL); }
 
 static long failed_spawn(void) {
     posix_spawn_file_actions_t actions;
@@ -87,5 +91,7 @@ int main(int count, char **words) {
     CASE(short_peek);
     CASE(interrupted_wait);
     CASE(discarded_signal);
+    CASE(discarded_by_default);
+    CASE(discarded_sigcont);
     CASE(failed_spawn);
 }
