@@ -1,6 +1,7 @@
 //! Processes that survive the node that they are at (`mosrun --survive`).
 
 mod onward;
+mod rollback;
 
 use crate::support::scripts::{faulty, playground};
 use crate::support::{require, source};
@@ -135,12 +136,29 @@ fn the_last_steps_before_a_loss_have_their_native_results() {
         3,
         r#"
         gcc -o steps $data/last_steps.c || fail gcc
-        for case in record_lock memory_limit short_sendfile short_peek interrupted_wait discarded_signal failed_spawn; do
+        for case in record_lock memory_limit short_sendfile short_peek interrupted_wait discarded_signal \
+            discarded_by_default discarded_sigcont failed_spawn; do
             touch stop; ./steps $case <steps >native; rm stop
             mosrun --survive -l -2 ./steps $case <steps >out 2>&1 & p=$!
             until_ok grep '^pos:.1$' /proc/$p/fdinfo/0
             node_dies; until_ok at_node $p 3; touch stop
             until_ok test -s out; wait $p; cmp native out || fail "$case: $(cat native out)"
+        done
+        "#,
+    );
+}
+
+#[test]
+fn a_wait_keeps_its_signal_mask_through_a_recovery() {
+    with_only_required_points(
+        r#"
+        gcc -o wait $data/masked_wait.c || fail gcc
+        waits() { grep -E '^(130|270|271|281) ' /proc/$p/syscall; }
+        for call in sigsuspend ppoll pselect epoll_pwait; do
+            rm -f out; mosrun --survive -l -2 ./wait $call >out & p=$!
+            until_ok test -s out; until_ok waits; kill -USR1 $p
+            node_dies; until_ok at_node $p 3; until_ok waits; kill -USR2 $p; wait $p
+            [ "$(echo $(cat out))" = "ready -1 21" ] || fail "$call: $(cat out)"
         done
         "#,
     );
@@ -412,69 +430,6 @@ fn a_host_may_die_while_the_deputy_has_a_userfaultfd() {
         for fault in ["stash.opened:die", "stash.registered:die"] {
             faulty(fault, &format!("{PRELUDE}{text}"));
         }
-    }
-}
-
-/// Without a journal, the stub alone rolls it back. A registered userfaultfd that stayed open in the
-/// process would block its next page fault.
-#[test]
-fn a_rollback_during_stashing_leaves_the_process_running_and_migratable() {
-    if require::userfaultfd() {
-        let text = r#"
-        ulimit -f 100000
-        mosrun --survive -L perl -e '$SIG{TERM} = sub { @a = 1 .. 1e5; mkdir "done"; sleep 1 while 1 };
-            mkdir "ready"; select undef, undef, undef, .02 while 1' 2>errors & p=$!
-        until_ok test -e ready; move $p 2; until_ok at_home $p
-        ! ls -l /proc/$p/fd | grep -F '[userfaultfd]' || fail "it has kept the fd"
-        kill $p; until_ok test -e done
-        move $p 3; kill -9 $p
-        "#;
-        faulty("stash.registered:die", &format!("{PRELUDE}{text}"));
-    }
-}
-
-/// The kernel would answer a repeated wait with `EINVAL`.
-#[test]
-fn a_rollback_resumes_a_wait_for_a_semaphore_or_message() {
-    let text = r#"
-        cat >wait.pl <<'END'
-$| = 1;
-print $id = $ARGV[0] eq "s" ? semget 0, 1, 0600 : msgget 0, 0600;
-$ok = $ARGV[0] eq "s" ? semop $id, pack "s3", 0, -1, 0 : msgrcv $id, $_, 9, 0, 0;
-print STDERR $ok ? "ok" : $!{EIDRM} ? "removed" : $!;
-END
-        stopped_host() { pgrep -r T -f '^mos-host' -P $(pgrep -d, -P $PPID); }
-        waits() { grep -E '^(65|70|220) ' /proc/$p/syscall; }
-        leave() { until_ok waits; move $p 2; until_ok stopped_host; }
-        roll_back() { kill -9 $(stopped_host); }
-        post() { perl -e '$ARGV[0] eq "s" ? semop $ARGV[1], pack "s3", 0, 1, 0 : msgsnd $ARGV[1], pack("q", 1), 0' $kind $(cat id); }
-        for kind in s q; do
-            for expected in removed ok; do
-                mosrun --survive -L perl wait.pl $kind >id 2>result & p=$!
-                leave; roll_back; until_ok at_home $p; leave
-                if [ $expected = ok ]; then post; else ipcrm -$kind $(cat id); fi
-                roll_back; wait $p
-                [ $expected != ok ] || ipcrm -$kind $(cat id)
-                [ "$(cat result)" = $expected ] || fail "$kind: $(cat result) instead of $expected"
-            done
-        done
-        "#;
-    with_fault("recovery.journal:stop", text);
-}
-
-/// A mapping that stayed in the range of the stubs would keep it at home for good.
-#[test]
-fn a_process_migrates_again_after_its_host_died_with_an_unregistered_undo_list() {
-    let text = r#"
-        touch first
-        mosrun --survive -L perl -e 'mkdir "ready"; select undef, undef, undef, .02 while -e "first";
-            open F, "/bin/sh"; mkdir "opened"; sleep 1 while 1' & p=$!
-        until_ok test -e ready; move $p 2; rm first; until_ok test -e opened; until_ok at_home $p
-        move $p 3; kill $p
-        "#;
-    // The file size limit rules out a journal.
-    for limit in ["", "ulimit -f 100000"] {
-        faulty("rollback.list:die", &format!("{PRELUDE}{limit}{text}"));
     }
 }
 

@@ -174,6 +174,7 @@ global_asm!(
     landing = const at(offset_of!(Page, landing)),
     together = const at(offset_of!(Page, together)),
     rest_open = const at(offset_of!(Page, rest.open)),
+    restart_code = const at(offset_of!(Page, rest.unused)),
     rest_part = const at(offset_of!(Page, rest.part)),
     rest_rsi = const at(offset_of!(Page, rest.rsi)),
     rest_rdx = const at(offset_of!(Page, rest.rdx)),

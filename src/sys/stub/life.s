@@ -171,7 +171,17 @@
     mov rcx, [r15 + {decision}]
     cmp [rcx + 4], r12d
     jb 4b
-5:  mov dword ptr [r15 + {serving}], 0
+/* A thread that rolls back into a wait needs a tracer for that. */
+5:  mov edx, [r15 + {restart_code}]
+    test edx, edx
+    jz 6f
+    lea rdi, [rip + .Lstub_wait_name]
+    xor esi, esi
+    mov eax, {open}
+    syscall
+    cmp eax, -{eagain}
+    je 5b
+6:  mov dword ptr [r15 + {serving}], 0
     lea rsp, [r13 + 8]
     mov eax, {rt_sigreturn}
     syscall
@@ -288,6 +298,8 @@ mos_stub_ipc_wait_end:
 
 .Lstub_lost_name:
     .asciz "/proc/self/lost"
+.Lstub_wait_name:
+    .asciz "/proc/self/moswait"
 
     .balign 8
 .Lstub_all:

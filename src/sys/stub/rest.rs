@@ -21,6 +21,8 @@ pub const TRANSFER: u32 = 1;
 pub const REST_LEN: usize = size_of::<Rest>();
 /// Offset of what is kept in the stub's range.
 pub const REST: u64 = DATA + offset_of!(Page, rest) as u64;
+/// The offset of the word that makes a rollback ask for a tracer.
+pub(crate) const RESTART_CODE: u64 = REST + offset_of!(Rest, unused) as u64;
 
 /// Offset of the first instruction, the call.
 pub fn begin() -> u64 {

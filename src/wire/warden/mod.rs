@@ -130,6 +130,8 @@ requests! {
     "mosrecover", 0, PLAIN => Recover -> ();
     /// The stub is about to kill its process.
     "lost", 0, PLAIN => Lost -> ();
+    /// The stub is about to roll its thread back into a wait that has this restart code. It asks again after `EAGAIN`.
+    "moswait", 0, PLAIN => ResumeWait(code: u32 = ARG) -> ();
 
     // From mosrun.
 

@@ -73,6 +73,7 @@ const GOLDEN: &[(Request, &str, u64, u64, u64, bool)] = &[
     (AfterCreation, "moscreated", 0o101, 0, 0, false),
     (Recover, "mosrecover", 0, 0, 0, false),
     (Lost, "lost", 0, 0, 0, false),
+    (ResumeWait(514), "moswait", 0, 514, 0, false),
     (IsPrivate(1 << 46), "mosprivate", 0o101, 1 << 46, 0, false),
     (BeginSummary(1 << 46), "mossummary", 0o101, 1 << 46, 0, false),
     (StartOn(NODE), "mosstart", 0o101, 0x0a00_0002, 0, false),

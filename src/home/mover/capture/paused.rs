@@ -4,7 +4,7 @@ use std::io;
 use std::ops::{Deref, DerefMut};
 
 use crate::home::mover::capture::seize::{self, Held, HeldThread};
-use crate::home::mover::interrupted::{lasting, transfers_back};
+use crate::home::mover::interrupted::{lasting, rollback, transfers_back};
 use crate::image::Area;
 use crate::image::format::calls::Calls;
 use crate::sys::stub::Snapshot;
@@ -61,6 +61,7 @@ impl Paused {
         for (stub, frame) in frames {
             // This fails if the stubs have resumed the program or have another owner.
             self[0].deputy.raw_call(abi::SYS_GETPID, [0; 6])?;
+            rollback::cancel(self.pid, stub)?;
             mem::write_all(self.pid, stub + FRAME, &frame)?;
             transfers_back::close(self.pid, stub)?;
         }

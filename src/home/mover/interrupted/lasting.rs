@@ -120,14 +120,7 @@ pub fn woken<'t>(
         let shared = !taken;
         taken |= !thread.mask;
         let mut regs = thread.registers()?;
-        let waits = |(nr, _): &(u64, i64)| {
-            let is_transfer = matches!(thread.resume, Resume::Written { .. });
-            let args = Regs::from_array(regs).args();
-            !is_transfer
-                && !filter::may_ask(*nr, &args)
-                && filter::nonblocking_write(*nr, &args).is_none()
-        };
-        let Some((_, code)) = thread.interrupted.filter(waits) else {
+        let Some(code) = restart_code(thread)? else {
             continue;
         };
         let status = procfs::status(tid)?;
@@ -144,6 +137,17 @@ pub fn woken<'t>(
         }
     }
     Ok(found)
+}
+
+/// The negative restart code of a thread's syscall, unless that has transferred a part or may only be waiting for the warden.
+pub(super) fn restart_code(thread: &Thread) -> io::Result<Option<i64>> {
+    let args = Regs::from_array(thread.registers()?).args();
+    let waits = |(nr, _): &(u64, i64)| {
+        !matches!(thread.resume, Resume::Written { .. })
+            && !filter::may_ask(*nr, &args)
+            && filter::nonblocking_write(*nr, &args).is_none()
+    };
+    Ok(thread.interrupted.filter(waits).map(|(_, code)| code))
 }
 
 /// Whether a signal with this action has a call fail that the kernel has interrupted with this code.

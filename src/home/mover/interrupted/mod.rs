@@ -3,6 +3,7 @@
 pub mod armed;
 pub mod begun;
 pub mod lasting;
+pub(crate) mod rollback;
 pub mod times;
 pub mod transfers;
 pub mod transfers_back;

@@ -53,6 +53,10 @@ impl Movers {
         }
     }
 
+    pub(crate) fn is_interrupting(&self, pid: Pid) -> bool {
+        self.interruptions.values().any(|one| one.pid == pid)
+    }
+
     /// Whether an interrupt is in progress that no host waits for.
     pub(super) fn is_waking(&self, pid: Pid) -> bool {
         let mut all = self.interruptions.values();

@@ -6,6 +6,7 @@
 
 pub mod admission;
 mod interrupt;
+mod rollback;
 pub mod yama;
 
 use std::collections::{HashMap, VecDeque};
@@ -15,6 +16,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 
 pub use self::interrupt::Interruption;
+pub(super) use self::rollback::resume_wait;
 use crate::home::mover::freeze_guest::FreezeJob;
 use crate::home::mover::recovery::RecoveryJob;
 use crate::home::mover::{FromMover, Job, OutJob};

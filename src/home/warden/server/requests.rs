@@ -10,6 +10,7 @@ use crate::home::warden::fs::{followers, may_lend};
 use crate::home::warden::ipc::{Streams, duplicate_peer};
 use crate::home::warden::lifecycle::Reporter;
 use crate::home::warden::link::{nodes, response};
+use crate::home::warden::migration::resume_wait;
 use crate::home::warden::{Warden, mm};
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::seccomp::{Notification, Response};
@@ -78,6 +79,9 @@ impl Warden {
                 self.record_loss(pid);
                 NOT_FOUND
             }
+            // The interrupting thread may be its tracer.
+            ResumeWait(_) if self.movers.is_interrupting(pid) => Response::Error(abi::EAGAIN),
+            ResumeWait(code) => resume_wait(&self.listener, call, pid, code)?,
             BeforeCreation(directory) => {
                 let file = mem::read_string(call.pid, text, libc::PATH_MAX as usize);
                 let file = OsString::from_vec(file.unwrap_or_default());

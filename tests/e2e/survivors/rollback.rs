@@ -1,0 +1,88 @@
+//! Processes that resume as they were at departure, because they have no recovery point.
+
+use super::{PRELUDE, faulty, require, with_fault};
+
+/// Without a journal, the stub alone rolls it back. A registered userfaultfd that stayed open in the
+/// process would block its next page fault.
+#[test]
+fn a_rollback_during_stashing_leaves_the_process_running_and_migratable() {
+    if require::userfaultfd() {
+        let text = r#"
+        ulimit -f 100000
+        mosrun --survive -L perl -e '$SIG{TERM} = sub { @a = 1 .. 1e5; mkdir "done"; sleep 1 while 1 };
+            mkdir "ready"; select undef, undef, undef, .02 while 1' 2>errors & p=$!
+        until_ok test -e ready; move $p 2; until_ok at_home $p
+        ! ls -l /proc/$p/fd | grep -F '[userfaultfd]' || fail "it has kept the fd"
+        kill $p; until_ok test -e done
+        move $p 3; kill -9 $p
+        "#;
+        faulty("stash.registered:die", &format!("{PRELUDE}{text}"));
+    }
+}
+
+/// The kernel would answer a repeated wait with `EINVAL`.
+#[test]
+fn a_rollback_resumes_a_wait_for_a_semaphore_or_message() {
+    let text = r#"
+        cat >wait.pl <<'END'
+$| = 1;
+print $id = $ARGV[0] eq "s" ? semget 0, 1, 0600 : msgget 0, 0600;
+$ok = $ARGV[0] eq "s" ? semop $id, pack "s3", 0, -1, 0 : msgrcv $id, $_, 9, 0, 0;
+print STDERR $ok ? "ok" : $!{EIDRM} ? "removed" : $!;
+END
+        stopped_host() { pgrep -r T -f '^mos-host' -P $(pgrep -d, -P $PPID); }
+        waits() { grep -E '^(65|70|220) ' /proc/$p/syscall; }
+        leave() { until_ok waits; move $p 2; until_ok stopped_host; }
+        roll_back() { kill -9 $(stopped_host); }
+        post() { perl -e '$ARGV[0] eq "s" ? semop $ARGV[1], pack "s3", 0, 1, 0 : msgsnd $ARGV[1], pack("q", 1), 0' $kind $(cat id); }
+        for kind in s q; do
+            for expected in removed ok; do
+                mosrun --survive -L perl wait.pl $kind >id 2>result & p=$!
+                leave; roll_back; until_ok at_home $p; leave
+                if [ $expected = ok ]; then post; else ipcrm -$kind $(cat id); fi
+                roll_back; wait $p
+                [ $expected != ok ] || ipcrm -$kind $(cat id)
+                [ "$(cat result)" = $expected ] || fail "$kind: $(cat result) instead of $expected"
+            done
+        done
+        "#;
+    with_fault("recovery.journal:stop", text);
+}
+
+/// A mapping that stayed in the range of the stubs would keep it at home for good.
+#[test]
+fn a_process_migrates_again_after_its_host_died_with_an_unregistered_undo_list() {
+    let text = r#"
+        touch first
+        mosrun --survive -L perl -e 'mkdir "ready"; select undef, undef, undef, .02 while -e "first";
+            open F, "/bin/sh"; mkdir "opened"; sleep 1 while 1' & p=$!
+        until_ok test -e ready; move $p 2; rm first; until_ok test -e opened; until_ok at_home $p
+        move $p 3; kill $p
+        "#;
+    // The file size limit rules out a journal.
+    for limit in ["", "ulimit -f 100000"] {
+        faulty("rollback.list:die", &format!("{PRELUDE}{limit}{text}"));
+    }
+}
+
+/// The signals arrive before the rollback, or the one that ends the wait arrives after it.
+#[test]
+fn a_rollback_resumes_a_wait_before_it_delivers_signals() {
+    let text = r#"
+        gcc -o wait $data/masked_wait.c || fail gcc
+        stopped_host() { pgrep -r T -f '^mos-host' -P $(pgrep -d, -P $PPID); }
+        waits() { grep -E '^(34|130|230|270|271|281) ' /proc/$p/syscall; }
+        has_ended() { [ $(wc -l <out) = 2 ]; }
+        for call in pause sleep sigsuspend ppoll pselect epoll_pwait; do for when in before after; do
+            rm -f out; mosrun --survive -L ./wait $call >out & p=$!
+            until_ok test -s out; until_ok waits; move $p 2; until_ok stopped_host
+            case $call in pause | sleep) order=2 ;; *) order=21; kill -USR1 $p ;; esac
+            [ $when = after ] || kill -USR2 $p
+            kill -9 $(stopped_host)
+            [ $when = before ] || { until_ok at_home $p; until_ok waits; kill -USR2 $p; }
+            until_ok has_ended; wait $p
+            [ "$(echo $(cat out))" = "ready -1 $order" ] || fail "$call, $when: $(cat out)"
+        done; done
+        "#;
+    with_fault("recovery.journal:stop", text);
+}
