@@ -186,8 +186,8 @@ pub fn behind(length: u64) -> u64 {
 /// words if there is one line only.
 pub fn same_place(text: &[u8], at: u64, other: &[u8]) -> u64 {
     let (length, others) = (text.len() as u64, other.len() as u64);
-    if at > length && at >= others {
-        // It was put behind the end before.
+    if at >= length && at >= others {
+        // It is at the end of both.
         return at;
     }
     if at >= length {
@@ -395,7 +395,8 @@ mod tests {
         let (here, home) = (areas(&["1", "3", "4"]), areas(&["2", "3", "5"]));
         let places = [length, 2 * length + 3];
         assert_eq!(places.map(|at| place(&here, at, &home)), places);
-        assert!(place(&here, 3 * length, &home) > 3 * length);
+        assert_eq!(place(&here, 3 * length, &home), 3 * length);
+        assert!(place(&here, 3 * length, &home.repeat(2)) > 6 * length);
         // Behind the end it stays where it is, as long as that is there.
         let end = place("a b", 3, "a b c");
         assert_eq!(place("a b", end, "a b c d"), end);

@@ -123,3 +123,34 @@ needs_namespaces
         "#,
     );
 }
+
+#[test]
+fn duplicates_of_a_procfs_fd_share_their_offset_after_a_migration() {
+    playground(
+        3,
+        r#"
+        for first in 0 2; do
+            mosrun -L perl -e 'sub migrate { syscall(2, $path = "/proc/self/migrate", 0101, 0 + $_[0]) == 0 or die $! }
+                migrate $ARGV[0]; open FILE, "/proc/self/stat"; open COPY, "<&FILE"; migrate 3;
+                $length = sysread FILE, $_, 4096;
+                @offsets = map { sysseek $_, 0, 1 } COPY, FILE;
+                die "@offsets after $length bytes" if "@offsets" ne "$length $length"' $first || fail "from node $first"
+        done
+        "#,
+    );
+}
+
+/// It reads to the end of the file for each line, and seeks back.
+#[test]
+fn a_migrating_shell_reads_its_status_to_the_end() {
+    shaken(
+        r#"
+        # The first migration would change FDSize. SigQ changes natively, which can cut the lines after it.
+        mosrun bash -c 'exec 1000</dev/null; for round in {1..150}; do
+            keys=; while read -r key _; do keys+=$key; done </proc/self/status
+            echo ${keys%%SigQ*} ${keys: -9}
+        done' | uniq >$MOSIX_ROOT/keys
+        [ $(wc -l <$MOSIX_ROOT/keys) = 1 ] && grep -q 'Threads: switches:$' $MOSIX_ROOT/keys || fail "$(cat $MOSIX_ROOT/keys)"
+        "#,
+    );
+}

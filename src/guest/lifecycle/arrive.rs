@@ -259,6 +259,7 @@ pub fn receive_guest(arrival: Arrival, device: Option<&Device>) -> io::Result<Gu
     let _ = write_frame(&mut conn, &Started::Yes);
     let started = guest.mm.start_paging(task, conn, sender);
     started
+        .and_then(|()| guest.fs.procfs().join_duplicates(&mut guest.task.first()))
         .and_then(|()| guest.protect_arrival())
         .and_then(|()| guest.task.first().adapt_to_cpu())
         .and_then(|()| start_threads(&mut guest.task, StartAt::Snapshot))

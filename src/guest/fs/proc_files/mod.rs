@@ -17,7 +17,7 @@ use crate::sys::abi::{self, EFAULT};
 use crate::sys::ids::Fd;
 use crate::sys::own_files::{self, File};
 use crate::sys::own_text;
-use crate::syscall::GuestMemory;
+use crate::syscall::{GuestMemory, nr};
 
 const O_PATH: u64 = 0o1000_0000;
 const PATH_MAX: usize = 4096;
@@ -137,7 +137,7 @@ impl Source for ProcFile {
         if read.offset.is_none() {
             self.move_to(state, cx, self.end_at_home())?;
         }
-        if self.is_partly_read() {
+        if self.is_partly_read() || self.is_behind && count > 0 {
             cx.current.thread_mut().begin_grace_period();
         }
         Ok(Some(count as i64))
@@ -161,6 +161,27 @@ impl ProcFiles<'_> {
                 self.add(task, Fd(saved.fd), file);
             }
         }
+    }
+
+    /// Makes restored fds share their state if they share an open file description at home.
+    pub(crate) fn join_duplicates(&mut self, current: &mut Current) -> io::Result<()> {
+        const KCMP_FILE: u64 = 0;
+        let pid = current.home().pid as u64;
+        let mut distinct: Vec<OwnFile> = Vec::new();
+        'files: for file in self.capture(current) {
+            for other in distinct.iter().filter(|it| it.path == file.path) {
+                let args = [pid, pid, KCMP_FILE, Fd(other.fd).arg(), Fd(file.fd).arg()];
+                if current.try_home(nr::KCMP, args)? == 0
+                    && let Some(id) = current.fds().get(Fd(other.fd)).procfs()
+                {
+                    current.fds_mut().get_mut(Fd(file.fd)).file = Some(id);
+                    current.fds_mut().set_kind(Fd(file.fd), FdKind::Procfs(id));
+                    continue 'files;
+                }
+            }
+            distinct.push(file);
+        }
+        Ok(())
     }
 
     pub fn capture(&mut self, task: &Task) -> Vec<OwnFile> {
@@ -190,13 +211,15 @@ impl ProcFiles<'_> {
         }
     }
 
-    /// Whether a syscall reads more of a snapshot. It is served even if the guest is about to
-    /// migrate.
+    /// Whether a syscall reads more of a snapshot, or seeks back into it, as a shell does after each line.
+    /// It is served even if the guest is about to migrate.
     pub fn continues_read(&mut self, task: &Task, call: &Syscall) -> bool {
-        call.nr == abi::SYS_READ
-            && self
-                .get(task, call.fd())
-                .is_some_and(|file| file.is_partly_read())
+        let seeks_back = call.args[2] == abi::SEEK_CUR && (call.args[1] as i64) < 0;
+        self.get(task, call.fd()).is_some_and(|file| match call.nr {
+            abi::SYS_READ => file.is_partly_read(),
+            abi::SYS_LSEEK => file.is_behind && seeks_back,
+            _ => false,
+        })
     }
 
     pub fn takes_snapshot(&mut self, current: &Current, call: &Syscall) -> bool {
@@ -218,9 +241,11 @@ impl ProcFiles<'_> {
                 continue;
             };
             let mut offset = file.end;
-            if to_home {
-                if current.try_home(abi::SYS_LSEEK, [fd.arg(), 0, abi::SEEK_CUR])? != offset as i64
-                {
+            if !to_home && file.is_behind {
+                offset = file.end_at_home();
+            } else if to_home {
+                let found = current.try_home(abi::SYS_LSEEK, [fd.arg(), 0, abi::SEEK_CUR])? as u64;
+                if found != offset && !(file.is_behind && found == file.end_at_home()) {
                     continue;
                 }
                 let real = current.deputy().read_all(fd.0)?.unwrap_or_default();

@@ -59,7 +59,9 @@ pub fn undo(pid: i32, tid: i32) -> io::Result<()> {
     let fd = regs.rdi as i32;
     let follows = matches!(nr, abi::SYS_READ | abi::SYS_READV);
     let begins = follows || (nr == abi::SYS_PREAD64 && regs.r10 == 0);
-    if !begins || regs.rax as i64 <= 0 {
+    // A seek generates the text too, for the next read.
+    let seeks_back = nr == abi::SYS_LSEEK && regs.rdx == abi::SEEK_CUR && (regs.rsi as i64) < 0;
+    if !(begins || seeks_back) || regs.rax as i64 <= 0 {
         return Ok(());
     }
     // Another thread may have closed it, and then it is not looked at again.
@@ -70,7 +72,14 @@ pub fn undo(pid: i32, tid: i32) -> io::Result<()> {
     if follows && !rewound(pid, fd, regs.rax).unwrap_or(false) {
         return Ok(());
     }
+    if seeks_back && seek(pid, fd, regs.rax.wrapping_sub(regs.rsi)).is_err() {
+        return Ok(());
+    }
     tracee::set_regs(tid, &regs.repeating(nr))
+}
+
+fn seek(pid: i32, fd: i32, offset: u64) -> io::Result<u64> {
+    File::from(copy_of_descriptor(pid, fd)?).seek(SeekFrom::Start(offset))
 }
 
 /// Whether the file is at its beginning again: that is where a call began which has read so many bytes. Its kernel keeps nothing of what it showed then.

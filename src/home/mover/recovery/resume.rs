@@ -68,9 +68,10 @@ pub(super) fn at_home(pid: i32, rewound: Rewound, warden: &mut UnixStream) -> io
 /// Moves the offset of a procfs file from the text that the host has shown to that line of the real one.
 fn translate_offset(file: &OwnFile, deputy: &mut Deputy) -> io::Result<()> {
     let seek = |offset, whence| [file.fd as u64, offset, whence, 0, 0, 0];
+    let at_home = [file.read, own_text::behind(file.read)].map(|it| it as i64);
     if file.read > 0
         && !file.text.is_empty()
-        && deputy.raw_call(abi::SYS_LSEEK, seek(0, abi::SEEK_CUR))? == file.read as i64
+        && at_home.contains(&deputy.raw_call(abi::SYS_LSEEK, seek(0, abi::SEEK_CUR))?)
     {
         let real = deputy.read_all(file.fd)?.unwrap_or_default();
         let offset = own_text::same_place(&file.text, file.read, &real);
