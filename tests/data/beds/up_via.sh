@@ -28,7 +28,8 @@ add_node() {
     logs "$3" "run this on it"
     start "$1" "$2" $(sed -n 's/.*run this on it: \(.*\) \[.*/\1/p' "$3.log") --cpus 1
 }
-traffic() { awk '$1 == "lan:" { print $2 + $10 }' /proc/net/dev; }
+# The bytes that the laptop has sent. It receives without a rate limit, so a bandwidth test can bring 32 MiB at any time.
+traffic() { awk '$1 == "lan:" { print $10 }' /proc/net/dev; }
 move() { await me env MOSIX_ROOT="$(cat "$1.root")" mosmigrate --wait "$(cat "$1.pids")" "$2"; }
 answers() { echo "$2" >&7; logs "$1" "^$2"; }
 cat >echo.pl <<'END'
@@ -58,7 +59,7 @@ tell first TERM
 ended first 0
 answers job two
 are_at job 3 || fail "not on node 3"
-[ $(($(traffic) - before)) -lt 10000000 ] || fail "$(($(traffic) - before)) bytes at the laptop"
+[ $(($(traffic) - before)) -lt 10000000 ] || fail "$(($(traffic) - before)) bytes from the laptop"
 echo "a handover does not cross the laptop's link"
 
 move job preempt
