@@ -15,9 +15,14 @@ ended first 0
 logs pool "node 2 (host2) has left: its time limit is near"
 are_at pool "3 3" || fail "not on the other node"
 await_reuse
+# It gets the signal before it has heard of the new node.
+tell second STOP
 start third 2 mos up --join join --cpus 2
 logs pool "node 2 (host2) has joined with 2 CPUs"
 tell second TERM
+tell second CONT
+# nsenter stops with its child.
+pkill -CONT -x nsenter
 ended second 0
 are_at pool "2 2" || fail "not on the newest node"
 ! went_home pool || fail "a worker has passed through home"

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use crate::applets::up::join::messages::Cause;
+use crate::applets::up::join::messages::{Cause, Orders};
 use crate::applets::up::link::Link;
 use crate::applets::up::protocol::Request;
 use crate::applets::up::verify::client;
@@ -34,6 +34,7 @@ enum Phase {
 
 pub struct Drain {
     cause: Cause,
+    began: Instant,
     /// The other half of the time is kept for the guests that have to go home.
     disperse_until: Instant,
     phase: Phase,
@@ -46,14 +47,22 @@ impl Drain {
             .chain((cause == Cause::Signal).then_some(GRACE));
         Drain {
             cause,
+            began: Instant::now(),
             disperse_until: Instant::now() + limits.min().map_or(MAX_DISPERSAL, |it| it / 2),
             phase: Phase::Open,
         }
     }
 
     /// Returns whether the last host has exited. It can be called again after an error.
-    pub fn step(&mut self, paths: &Paths, is_empty: bool, has_others: bool) -> io::Result<bool> {
+    pub fn step(
+        &mut self,
+        paths: &Paths,
+        is_empty: bool,
+        (orders, received): (&Orders, Instant),
+    ) -> io::Result<bool> {
         let now = Instant::now();
+        // A server may have joined since earlier orders were sent.
+        let has_others = orders.has_others || received < self.began;
         if let Phase::Open = self.phase {
             let (mode, on) = (Mode::Block, true);
             client(paths)?.ask(&ToMosd::Admin(Admin::Set { mode, on }))?;

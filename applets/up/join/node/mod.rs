@@ -178,7 +178,7 @@ impl<'a> Node<'a> {
 
     fn serve(mut self, signals: &mut SignalFd) -> io::Result<Cause> {
         loop {
-            let orders = self.session.orders();
+            let (received, orders) = (self.session.last_reply(), self.session.orders());
             if must_exit(&orders)? {
                 return Ok(Cause::ClusterEnds);
             }
@@ -195,7 +195,7 @@ impl<'a> Node<'a> {
                 self.drain = Some(Drain::new(cause, self.session.report().time_left));
             }
             if let Some(drain) = &mut self.drain
-                && let Ok(true) = drain.step(&self.paths, is_empty, self.orders.has_others)
+                && let Ok(true) = drain.step(&self.paths, is_empty, (&self.orders, received))
             {
                 return drain.finish(&self.link);
             }
