@@ -69,7 +69,7 @@ fn who_traces_others_stays_at_home() {
     shaken(
         r#"
         cat >$MOSIX_ROOT/traces.py <<'END'
-import ctypes, os, signal
+import ctypes, os, signal, time
 libc = ctypes.CDLL(None, use_errno=True)
 ready, writer = os.pipe()
 child = os.fork()
@@ -78,6 +78,9 @@ if child == 0:
     os.dup2(writer, 1)
     os.execvp("mosnative", ["mosnative", "sh", "-c", "echo; exec sleep 1000"])
 os.read(ready, 1)
+# The mover of its last migration may not have detached yet.
+while "TracerPid:\t0\n" not in open(f"/proc/{child}/status").read():
+    time.sleep(0.01)
 assert libc.ptrace(0x4206, child, None, None) == 0
 print("traces", flush=True)
 input()
