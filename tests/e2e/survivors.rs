@@ -12,6 +12,7 @@ cd $MOSIX_ROOT
 python=$(python)
 export FREEZE_DIR=$PWD XDG_CACHE_HOME=$PWD/cache
 hosts() { pgrep -d "$1" -f '^mos-host' -P $(pgrep -d, -P $PPID); }
+stopped_host() { pgrep -r T -f '^mos-host' -P $(pgrep -d, -P $PPID); }
 node_dies() { kill -9 $(hosts ' '); }
 at_home() { at_node $1 here; }
 is_protected() { at_node $1 2 && ! mosps -w | grep unprotected; }
@@ -146,6 +147,29 @@ fn the_last_steps_before_a_loss_have_their_native_results() {
         done
         "#,
     );
+}
+
+/// The deputy's saved reply is the `EINVAL` of a repeated syscall, which only the lost host had corrected.
+#[test]
+fn a_recovery_reports_that_a_queue_was_removed_during_a_wait() {
+    let text = r#"
+        cat >wait.pl <<'END'
+$| = 1;
+print $id = msgget 0, 0600;
+msgrcv $id, $_, 9, 0, 0;
+$result = $!{EIDRM} ? "removed" : $!;
+sysseek STDIN, 1, 0;
+select undef, undef, undef, .02 until -e "stop";
+print STDERR $result;
+END
+        mosrun --survive -L perl wait.pl <wait.pl >id 2>result & p=$!
+        until_ok grep '^70 ' /proc/$p/syscall; move $p 2; until_ok stopped_host
+        ipcrm -q $(cat id); kill -CONT $(stopped_host)
+        until_ok grep '^pos:.1$' /proc/$p/fdinfo/0
+        node_dies; until_ok at_home $p; touch stop; wait $p
+        [ "$(cat result)" = removed ] || fail "$(cat result)"
+        "#;
+    with_fault("target.running:stop", text);
 }
 
 #[test]

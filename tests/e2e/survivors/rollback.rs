@@ -30,7 +30,6 @@ print $id = $ARGV[0] eq "s" ? semget 0, 1, 0600 : msgget 0, 0600;
 $ok = $ARGV[0] eq "s" ? semop $id, pack "s3", 0, -1, 0 : msgrcv $id, $_, 9, 0, 0;
 print STDERR $ok ? "ok" : $!{EIDRM} ? "removed" : $!;
 END
-        stopped_host() { pgrep -r T -f '^mos-host' -P $(pgrep -d, -P $PPID); }
         waits() { grep -E '^(65|70|220) ' /proc/$p/syscall; }
         leave() { until_ok waits; move $p 2; until_ok stopped_host; }
         roll_back() { kill -9 $(stopped_host); }
@@ -70,7 +69,6 @@ fn a_process_migrates_again_after_its_host_died_with_an_unregistered_undo_list()
 fn a_rollback_resumes_a_wait_before_it_delivers_signals() {
     let text = r#"
         gcc -o wait $data/masked_wait.c || fail gcc
-        stopped_host() { pgrep -r T -f '^mos-host' -P $(pgrep -d, -P $PPID); }
         waits() { grep -E '^(34|130|230|270|271|281) ' /proc/$p/syscall; }
         has_ended() { [ $(wc -l <out) = 2 ]; }
         for call in pause sleep sigsuspend ppoll pselect epoll_pwait; do for when in before after; do

@@ -16,13 +16,15 @@ use crate::image::format::{areas, ranges};
 use crate::image::store::journal::{Effect, FileChanges, Point, Reader};
 use crate::image::{Area, Kind, Meta, Program, Thread};
 use crate::migrate::deputy::Deputy;
+use crate::migrate::deputy::ipc::is_removed;
 use crate::migrate::deputy::journal::after_store;
 use crate::sys::limits::{self, RLIMIT_AS, RLIMIT_DATA, RLIMIT_STACK};
 use crate::sys::mem::{self, word64};
 use crate::sys::regs::Regs;
+use crate::sys::regs::index::RDI;
 use crate::sys::stub::stage::journal;
 use crate::sys::{abi, procfs, stub, tracked};
-use crate::syscall::interrupted::codes::{give_result, waiting_code};
+use crate::syscall::interrupted::codes::{give_result, result_of_repeated, waiting_code};
 use crate::syscall::saved::Completion;
 use crate::syscall::{GuestMemory, Resume};
 use crate::wire::channel::{END_THREAD, LISTED_LEN, NO_CALL, PUT_BACK, ROOM, Request, UNDO_LEN};
@@ -62,8 +64,15 @@ pub(super) fn rewind(pid: i32, first: u64, file: &File) -> io::Result<Rewound> {
     let cancelled = forks::settle((pid, first), effects.zip(&mut deputies), file)?;
     for (thread, (_, effect)) in image.program.threads.iter_mut().zip(point.threads) {
         if let Some(effect) = effect {
-            let reply = saved_reply(pid, file, first, thread.stub)?;
-            complete(&memory, thread, effect, reply, &cancelled)?;
+            let (mut value, output) = saved_reply(pid, file, first, thread.stub)?;
+            // The host would have corrected the result of a wait whose object was removed.
+            if let Some((nr, _)) = thread.interrupted
+                && result_of_repeated(nr, value) != value
+                && is_removed(&mut deputies[0], nr, thread.registers()?[RDI])?
+            {
+                value = result_of_repeated(nr, value);
+            }
+            complete(&memory, thread, effect, (value, output), &cancelled)?;
         }
     }
     read_limits(pid, &mut image.program)?;
