@@ -28,8 +28,12 @@ add_node() {
     logs "$3" "run this on it"
     start "$1" "$2" $(sed -n 's/.*run this on it: \(.*\) \[.*/\1/p' "$3.log") --cpus 1
 }
-# The bytes that the laptop has sent. It receives without a rate limit, so a bandwidth test can bring 32 MiB at any time.
-traffic() { awk '$1 == "lan:" { print $10 }' /proc/net/dev; }
+# The bytes that the laptop has sent and received, except in bandwidth tests. mosd records a test when it ends.
+traffic() {
+    cat /proc/net/dev "$(cat job.root)/etc/mosix/var/link-tests" 2>/dev/null |
+        awk '$1 == "lan:" { sum += $2 + $10 } NF == 2 { sum -= $1 + $2 } END { printf "%d\n", sum }'
+}
+is_traffic_below() { [ "$(traffic)" -lt "$1" ]; }
 move() { await me env MOSIX_ROOT="$(cat "$1.root")" mosmigrate --wait "$(cat "$1.pids")" "$2"; }
 answers() { echo "$2" >&7; logs "$1" "^$2"; }
 cat >echo.pl <<'END'
@@ -59,7 +63,7 @@ tell first TERM
 ended first 0
 answers job two
 are_at job 3 || fail "not on node 3"
-[ $(($(traffic) - before)) -lt 10000000 ] || fail "$(($(traffic) - before)) bytes from the laptop"
+await is_traffic_below $((before + 10000000))
 echo "a handover does not cross the laptop's link"
 
 move job preempt
