@@ -9,6 +9,7 @@ timed() {
     await has_jobs
 }
 
+sides="mos dask"
 for row in $ROWS; do
     case $row in
     single)
@@ -26,8 +27,13 @@ for row in $ROWS; do
         cat "$D/out"
         ;;
     joblib)
-        timed mos up --sbatch '-t 2 -c 1' --jobs 2 -- $job joblib
-        timed $job joblib dask
+        for side in $sides; do
+            case $side in
+            mos) timed mos up --sbatch '-t 2 -c 1' --jobs 2 -- $job joblib ;;
+            dask) timed $job joblib dask ;;
+            esac
+        done
+        sides="${sides#* } ${sides% *}"
         ;;
     *) fail "no such row: $row" ;;
     esac
