@@ -3,7 +3,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use crate::applets::up::join::messages::{Cause, Orders};
+use crate::applets::up::join::messages::Cause;
 use crate::applets::up::link::Link;
 use crate::applets::up::protocol::Request;
 use crate::applets::up::verify::client;
@@ -54,15 +54,16 @@ impl Drain {
     }
 
     /// Returns whether the last host has exited. It can be called again after an error.
+    /// `alone_at` is when the last orders arrived, if they name no other server.
     pub fn step(
         &mut self,
         paths: &Paths,
         is_empty: bool,
-        (orders, received): (&Orders, Instant),
+        alone_at: Option<Instant>,
     ) -> io::Result<bool> {
         let now = Instant::now();
         // A server may have joined since earlier orders were sent.
-        let has_others = orders.has_others || received < self.began;
+        let has_others = alone_at.is_none_or(|it| it < self.began);
         if let Phase::Open = self.phase {
             let (mode, on) = (Mode::Block, true);
             client(paths)?.ask(&ToMosd::Admin(Admin::Set { mode, on }))?;

@@ -194,8 +194,9 @@ impl<'a> Node<'a> {
                 self.session.update(|it| it.state = State::Draining(cause));
                 self.drain = Some(Drain::new(cause, self.session.report().time_left));
             }
+            let alone_at = (!self.orders.has_others).then_some(received);
             if let Some(drain) = &mut self.drain
-                && let Ok(true) = drain.step(&self.paths, is_empty, (&self.orders, received))
+                && let Ok(true) = drain.step(&self.paths, is_empty, alone_at)
             {
                 return drain.finish(&self.link);
             }

@@ -46,8 +46,8 @@ fn told(pid: i32, fd: i32, path: &str) -> io::Result<(Vec<u8>, u64)> {
     Ok((text, at))
 }
 
-/// A thread of process `pid` has just stopped. If that was at the end of a call by which it read from the beginning who traces it, it is in front of that call
-/// again, and so is the file.
+/// A thread of process `pid` has just stopped. If that was at the end of a call by which it read from the beginning who traces it, or of a
+/// seek back in such a file, it is in front of that call again, and so is the file.
 ///
 /// # Errors
 ///

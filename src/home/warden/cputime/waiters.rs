@@ -1,7 +1,6 @@
 //! Untraced waits for children. They are restarted, and then traced, once a child uses remote time.
 
 use std::io::{self, ErrorKind};
-use std::time::{Duration, Instant};
 
 use crate::home::mover::inject::stubs;
 use crate::home::warden::cputime::{Accounting, CpuTimes};
@@ -13,9 +12,6 @@ use crate::sys::ids::Pid;
 use crate::sys::ptrace::Running;
 use crate::sys::{procfs, tracked};
 use crate::syscall::usage::Whose;
-
-/// How long a thread may take to stop. The whole job waits meanwhile.
-const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Accounting<'_> {
     pub fn restart_waits(&mut self, parent: Pid) {
@@ -98,9 +94,7 @@ fn wake(tid: Pid, calls: &Notifications) -> io::Result<()> {
 
 /// A stop restarts the wait, or whichever syscall the thread has entered since.
 fn repeat_wait(tid: Pid, calls: &Notifications) -> io::Result<()> {
-    let deadline = Instant::now() + STOP_TIMEOUT;
-    let thread = Running::seize(tid.0, 0)?;
-    let Some(task) = thread.stop_past_signals_by(|thread| calls.stop(thread, deadline))? else {
+    let Some(task) = calls.stop_past_signals(Running::seize(tid.0, 0)?)? else {
         return Ok(());
     };
     let mut regs = task.regs()?;

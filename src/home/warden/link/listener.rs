@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use crate::home::warden::link::callers::Callers;
 use crate::migrate::tracee;
-use crate::sys::abi::ERESTARTNOINTR;
+use crate::sys::abi::{ENOENT, ERESTARTNOINTR};
 use crate::sys::poll::{self, Interest};
-use crate::sys::ptrace::{Now, Running};
+use crate::sys::ptrace::{Now, Running, Stopped};
 use crate::sys::seccomp::{Listener, Notification, Response, can_wait_killable};
 use crate::sys::{abilities, turn};
 use crate::syscall::usage;
@@ -25,9 +25,13 @@ const AHEAD: u64 = 1024;
 const MAX_LOCAL_THREADS: usize = 4096;
 /// The size of the record: the lowest unanswered ID and the highest received one.
 const RECORD: usize = 16;
+/// How long a thread may take to stop. The whole job waits meanwhile.
+const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Restarts the syscall transparently. The thread must have a stop pending.
 pub const RESTART: Response = Response::Error(ERESTARTNOINTR as i32);
+/// The answer to a request that has no result, as the kernel would give it for the request's path.
+pub(crate) const NOT_FOUND: Response = Response::Error(ENOENT);
 
 /// A listener with its own receiving thread. Until its notification is received, any signal makes a syscall
 /// fail with `EINTR`, so receiving must not wait for the event loop.
@@ -162,6 +166,12 @@ impl Notifications {
             Some(status) => Ok(thread.after(status)),
             None => Err(io::ErrorKind::TimedOut.into()),
         }
+    }
+
+    /// Calls [`Self::stop`] until no signal precedes the stop. Returns `None` if the thread has exited.
+    pub(crate) fn stop_past_signals(&self, thread: Running) -> io::Result<Option<Stopped>> {
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        thread.stop_past_signals_by(|thread| self.stop(thread, deadline))
     }
 
     /// Answers an open(2) with a file that another thread creates. On failure the syscall continues.

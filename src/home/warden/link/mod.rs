@@ -15,6 +15,7 @@ use std::io::{self, ErrorKind};
 
 pub use self::hosts::{HostConnection, HostId, Hosts};
 pub use self::launcher::Launcher;
+pub(crate) use self::listener::NOT_FOUND;
 pub use self::listener::{Notifications, RESTART};
 pub use self::mosd::Mosd;
 use crate::sys::seccomp::{Notification, Response};

@@ -1,17 +1,10 @@
 //! Traces a thread that its stub rolls back into a wait.
 
-use std::time::{Duration, Instant};
-
 use crate::home::mover::interrupted::{rollback, transfers_back};
-use crate::home::warden::link::Notifications;
-use crate::sys::abi::ENOENT;
+use crate::home::warden::link::{NOT_FOUND, Notifications};
 use crate::sys::ids::Pid;
 use crate::sys::ptrace::Running;
 use crate::sys::seccomp::{Notification, Response};
-
-/// The whole job waits meanwhile.
-const STOP_TIMEOUT: Duration = Duration::from_millis(500);
-const NOT_FOUND: Response = Response::Error(ENOENT);
 
 /// Returns a response only if the thread cannot be traced. It then repeats its syscall.
 pub fn resume_wait(
@@ -20,12 +13,11 @@ pub fn resume_wait(
     pid: Pid,
     code: u32,
 ) -> Option<Response> {
-    let deadline = Instant::now() + STOP_TIMEOUT;
     let trace = || {
         let thread = Running::seize(call.pid, 0)?;
         thread.interrupt()?;
         calls.send(call.id, NOT_FOUND)?;
-        match thread.stop_past_signals_by(|thread| calls.stop(thread, deadline))? {
+        match calls.stop_past_signals(thread)? {
             Some(task) => rollback::resume_wait(pid.0, task, code),
             None => Ok(()),
         }

@@ -9,7 +9,7 @@ use crate::home::warden::cputime::HostQuery;
 use crate::home::warden::fs::{followers, may_lend};
 use crate::home::warden::ipc::{Streams, duplicate_peer};
 use crate::home::warden::lifecycle::Reporter;
-use crate::home::warden::link::{nodes, response};
+use crate::home::warden::link::{NOT_FOUND, nodes, response};
 use crate::home::warden::migration::resume_wait;
 use crate::home::warden::{Warden, mm};
 use crate::sys::ids::{Fd, Pid};
@@ -20,8 +20,6 @@ use crate::wire::control::ToMosd;
 use crate::wire::mail::Plug;
 use crate::wire::warden::Request::{self, *};
 use crate::wire::warden::{Lending, Reuse, Word};
-
-const NOT_FOUND: Response = Response::Error(abi::ENOENT);
 
 fn reply(value: impl Word) -> Response {
     Response::Value(value.pack() as i64)
