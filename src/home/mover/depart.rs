@@ -14,7 +14,6 @@ use crate::home::mover::capture::stop::GoesOn;
 use crate::home::mover::capture::{mail, tracking};
 use crate::home::mover::error::MoverError;
 use crate::home::mover::inject::stubs;
-use crate::home::mover::interrupted::rollback;
 use crate::home::mover::start::{self, Begins};
 use crate::home::mover::{OutJob, register};
 use crate::image::Area;
@@ -290,9 +289,6 @@ impl<'a> Departure<'a> {
         stopped: &mut Stopped,
         unsent: Vec<Range>,
     ) -> Result<(Outcome, Option<Rest>), Refusal> {
-        for held in stopped.threads.iter() {
-            rollback::prepare(self.process.job.pid, &held.thread)?;
-        }
         let program = &stopped.image.program;
         let mut deputies = Vec::from_iter(stopped.threads.iter_mut().map(|it| &mut it.deputy));
         deputies[0].set_actions(&mirrored_all(&program.actions, program.stub))?;

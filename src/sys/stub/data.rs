@@ -41,7 +41,7 @@ pub struct Rest {
     /// The thread, and its process: that of a fork has other numbers.
     pub tid: i32,
     pub pid: i32,
-    /// While `open` is 0: the restart code of the wait to which a rollback returns, such as `ERESTARTSYS`, or 0.
+    /// The restart code of the wait to which a rollback returns, such as `ERESTARTSYS`, or 0.
     pub unused: u32,
     /// How many bytes have been transferred before.
     pub part: u64,

@@ -64,23 +64,67 @@ fn a_process_migrates_again_after_its_host_died_with_an_unregistered_undo_list()
     }
 }
 
-/// The signals arrive before the rollback, or the one that ends the wait arrives after it.
-#[test]
-fn a_rollback_resumes_a_wait_before_it_delivers_signals() {
+/// `steps` defines `hold`, which keeps the waiting process `$p` in its stub, and `release`, which rolls it back.
+/// The signals arrive in between, or the one that ends the wait arrives afterwards.
+fn waits_resume_before_handlers(fault: &str, steps: &str) {
     let text = r#"
         gcc -o wait $data/masked_wait.c || fail gcc
-        waits() { grep -E '^(34|130|230|270|271|281) ' /proc/$p/syscall; }
+        waits() { grep -E '^(34|61|65|130|219|220|230|270|271|281) ' /proc/$p/syscall; }
         has_ended() { [ $(wc -l <out) = 2 ]; }
-        for call in pause sleep sigsuspend ppoll pselect epoll_pwait; do for when in before after; do
+        is_zombie() { grep '^State:.Z' /proc/$1/status; }
+        end_wait() {
+            [ $call = child ] || { kill -USR2 $p; return; }
+            child=$(pgrep -P $p); kill $child
+            [ $when = after ] || until_ok is_zombie $child
+        }
+        for call in pause sleep child semop sigsuspend ppoll pselect epoll_pwait timed_pwait; do for when in ${moments:-before after}; do
             rm -f out; mosrun --survive -L ./wait $call >out & p=$!
-            until_ok test -s out; until_ok waits; move $p 2; until_ok stopped_host
-            case $call in pause | sleep) order=2 ;; *) order=21; kill -USR1 $p ;; esac
-            [ $when = after ] || kill -USR2 $p
-            kill -9 $(stopped_host)
-            [ $when = before ] || { until_ok at_home $p; until_ok waits; kill -USR2 $p; }
+            until_ok test -s out; until_ok waits; hold
+            case $call in pause | sleep | child | semop) order=2 ;; *) order=21; kill -USR1 $p ;; esac
+            [ $when = after ] || end_wait
+            release
+            [ $when = before ] || { until_ok at_home $p; until_ok waits; end_wait; }
             until_ok has_ended; wait $p
             [ "$(echo $(cat out))" = "ready -1 $order" ] || fail "$call, $when: $(cat out)"
         done; done
         "#;
-    with_fault("recovery.journal:stop", text);
+    with_fault(fault, &format!("{steps}{text}"));
+}
+
+#[test]
+fn a_rollback_resumes_a_wait_before_it_delivers_signals() {
+    let steps = r#"
+        hold() { move $p 2; until_ok stopped_host; }
+        release() { kill -9 $(stopped_host); }
+        "#;
+    waits_resume_before_handlers("recovery.journal:stop", steps);
+}
+
+const HOLD_BY_MOVER: &str = r#"
+    stopped_mover() { pgrep -r T -f "^mos-mover .*pid:$p,"; }
+    hold() { mosmigrate --wait $p 2 >/dev/null 2>&1 & request=$!; until_ok stopped_mover; }
+    end_mover() { kill -$1 $(stopped_mover); ! wait $request || fail "it has migrated"; }
+    "#;
+
+#[test]
+fn a_failed_migration_resumes_a_wait_before_it_delivers_signals() {
+    let steps = format!("{HOLD_BY_MOVER}release() {{ end_mover CONT; }}");
+    waits_resume_before_handlers("mos-mover/source.meta:stop,source.built", &steps);
+}
+
+#[test]
+fn a_killed_mover_leaves_a_wait_that_resumes_before_signals_are_delivered() {
+    let steps = format!("{HOLD_BY_MOVER}release() {{ end_mover KILL; }}");
+    waits_resume_before_handlers("mos-mover/source.meta:stop", &steps);
+}
+
+/// Without a pending signal, the stop itself ends some of the waits, as it does natively.
+#[test]
+fn a_process_stopped_by_a_checkpoint_resumes_its_wait_before_it_gets_signals() {
+    let steps = r#"
+        moments=before
+        hold() { move $p chkstop; until_ok grep '^State:.T' /proc/$p/status; }
+        release() { kill -CONT $p; }
+        "#;
+    waits_resume_before_handlers("", steps);
 }

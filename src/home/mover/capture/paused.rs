@@ -38,32 +38,28 @@ impl Paused {
 
     /// Sends `SIGSTOP`, after which the stubs no longer answer.
     pub fn stop(&mut self) -> io::Result<()> {
-        self.prepare_to_resume();
+        // More signals may arrive before it continues.
+        self.disown();
         unix::kill(self.pid, abi::SIGSTOP)
     }
 
-    fn prepare_to_resume(&mut self) {
-        if std::mem::take(&mut self.must_end_waits)
-            && let Err(error) = self.end_signalled_waits()
-        {
-            log::debug!("cannot update the resume frames of {}: {error}", self.pid);
-        }
-    }
-
+    /// Spares the warden from tracing each waiting thread, except where only that gives the right result.
     fn end_signalled_waits(&mut self) -> io::Result<()> {
-        let actions = Snapshot::read(self.pid, self[0].thread.stub)?.saved_actions();
-        let saved = self.iter().map(|held| (&held.thread, held.thread.tid));
-        let woken = lasting::woken(self.pid, saved, &actions)?.into_iter();
-        let frames = Vec::from_iter(woken.map(|(thread, _, regs)| {
+        let pid = self.pid;
+        // This fails if the stubs have resumed the program or have another owner.
+        self[0].deputy.raw_call(abi::SYS_GETPID, [0; 6])?;
+        let mut untraced = Vec::new();
+        for HeldThread { thread, .. } in self.iter() {
+            if !rollback::defers_pending_signal(pid, thread)? {
+                rollback::cancel(pid, thread.stub)?;
+                untraced.push((thread, thread.tid));
+            }
+        }
+        let actions = Snapshot::read(pid, self[0].thread.stub)?.saved_actions();
+        for (thread, _, regs) in lasting::woken(pid, untraced.into_iter(), &actions)? {
             let at = thread.stub + FRAME;
-            (thread.stub, seize::frame(thread, &regs, at))
-        }));
-        for (stub, frame) in frames {
-            // This fails if the stubs have resumed the program or have another owner.
-            self[0].deputy.raw_call(abi::SYS_GETPID, [0; 6])?;
-            rollback::cancel(self.pid, stub)?;
-            mem::write_all(self.pid, stub + FRAME, &frame)?;
-            transfers_back::close(self.pid, stub)?;
+            mem::write_all(pid, at, &seize::frame(thread, &regs, at))?;
+            transfers_back::close(pid, thread.stub)?;
         }
         Ok(())
     }
@@ -71,7 +67,11 @@ impl Paused {
 
 impl Drop for Paused {
     fn drop(&mut self) {
-        self.prepare_to_resume();
+        if self.must_end_waits
+            && let Err(error) = self.end_signalled_waits()
+        {
+            log::debug!("cannot update the resume frames of {}: {error}", self.pid);
+        }
     }
 }
 

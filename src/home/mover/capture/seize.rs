@@ -14,7 +14,7 @@ use crate::home::mover::capture::stop::{self, GoesOn};
 use crate::home::mover::error::MoverError;
 use crate::home::mover::inject::stubs;
 use crate::home::mover::interrupted::begun::Begun;
-use crate::home::mover::interrupted::{lasting, times, transfers, transfers_back, waits};
+use crate::home::mover::interrupted::{lasting, rollback, times, transfers, transfers_back, waits};
 use crate::image::capture::{self, check};
 use crate::image::format::areas;
 use crate::image::format::error::InvalidImage;
@@ -208,6 +208,7 @@ fn enter(
             );
             mem::write_all(pid, at, &frame(thread, &regs, at))?;
         }
+        rollback::prepare(pid, thread)?;
     }
     for thread in &threads {
         start(thread.tid, thread.stub)?;

@@ -1,20 +1,23 @@
-//! Resumes the wait in which a thread has left home, if its stub rolls it back after the mover has exited.
+//! Resumes the wait in which a mover has stopped a thread, if its stub rolls it back.
 //!
 //! `rt_sigreturn` alone would run the handler of a pending signal first and then repeat the syscall, so the
 //! signal could neither end the wait nor be blocked by it. The stub therefore has the warden trace it.
 
 use std::io;
 
-use super::{lasting, transfers_back, waits};
+use super::{lasting, waits};
 use crate::image::Thread;
-use crate::sys::abi::{ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTNOINTR};
+use crate::sys::abi::{self, ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTNOINTR};
 use crate::sys::ptrace::{Now, Stopped};
 use crate::sys::regs::{NO_CALL, Regs};
 use crate::sys::stub::rest::RESTART_CODE;
-use crate::sys::{mem, process};
+use crate::sys::{mem, process, procfs};
+use crate::syscall::ProcessMemory;
+use crate::syscall::interrupted::children::waits_for_child;
 use crate::syscall::interrupted::codes::in_call;
+use crate::syscall::interrupted::timeouts::held_back;
 
-/// Makes the stub of a thread that is in a wait ask for [`resume_wait`].
+/// Makes the stub of a thread that is in a wait ask for [`resume_wait`]. Call once its frame is written.
 pub(crate) fn prepare(pid: i32, thread: &Thread) -> io::Result<()> {
     let code = match lasting::restart_code(thread)?.map(|code| -code) {
         None | Some(ERESTARTNOINTR) => return Ok(()),
@@ -22,11 +25,23 @@ pub(crate) fn prepare(pid: i32, thread: &Thread) -> io::Result<()> {
         Some(ERESTART_RESTARTBLOCK) => ERESTARTNOHAND,
         Some(code) => code,
     };
-    if transfers_back::read(pid, thread.stub)?.open != 0 {
-        // The stub repeats this syscall itself.
-        return Ok(());
-    }
     set_code(pid, thread.stub, code as u32)
+}
+
+/// Whether a signal is pending whose handler must not run before the thread's wait has resumed or ended.
+pub(crate) fn defers_pending_signal(pid: i32, thread: &Thread) -> io::Result<bool> {
+    let Some((nr, _)) = thread.interrupted else {
+        return Ok(false);
+    };
+    let args = Regs::from_array(thread.registers()?).args();
+    let deferred = match waits_for_child(nr) {
+        true => abi::bit(abi::SIGCHLD),
+        false => held_back(nr, &args, &ProcessMemory(pid)),
+    } & !thread.mask;
+    Ok(deferred != 0 && {
+        let status = procfs::status(thread.tid)?;
+        (status.pending | status.shared_pending) & deferred != 0
+    })
 }
 
 /// Reverses [`prepare`]. Call before replacing the frame of the stub at `base`.

@@ -122,12 +122,20 @@ pub fn attend(mut task: Stopped) -> io::Result<()> {
 /// Does `work`, by a thread of its own. What that still traces of process `pid` at its end is then traced no more, and is not interrupted by
 /// it.
 pub fn apart<T: Send>(pid: i32, work: impl FnOnce() -> T + Send) -> io::Result<T> {
+    apart_from(|| procfs::threads(pid).unwrap_or_default(), work)
+}
+
+/// As [`apart`], for `work` that traces only the threads that `tids` returns afterwards.
+pub(crate) fn apart_from<T: Send>(
+    tids: impl FnOnce() -> Vec<i32>,
+    work: impl FnOnce() -> T + Send,
+) -> io::Result<T> {
     let tracer = |tid: &i32| procfs::status(*tid).map_or(0, |status| status.tracer);
     std::thread::scope(|scope| {
         let worker = scope.spawn(|| (process::gettid(), work()));
         let (id, done) = worker.join().map_err(|_| MoverError::Resume)?;
         // The kernel says that a thread has ended before it has let go of what that traces.
-        let tids = procfs::threads(pid).unwrap_or_default();
+        let tids = tids();
         while tids.iter().any(|tid| tracer(tid) == id) {
             std::thread::yield_now();
         }

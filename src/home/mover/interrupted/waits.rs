@@ -78,6 +78,11 @@ pub fn into_call(pid: i32, tid: i32) -> io::Result<Option<Stopped>> {
 
                 return Ok(Some(task));
             }
+            // Each `SIGCONT` causes this stop, also one that is queued again above.
+            Now::Stopped(task, Status::Event(..)) => {
+                passed = 0;
+                task
+            }
             Now::Stopped(task, status) => {
                 task.set_sigmask(mask)?;
                 let signo = match status {

@@ -22,7 +22,8 @@ pub fn resume_wait(
             None => Ok(()),
         }
     };
-    let error = (transfers_back::apart(pid.0, trace).and_then(|result| result)).err()?;
+    let result = transfers_back::apart_from(|| vec![call.pid], trace);
+    let error = result.and_then(|result| result).err()?;
     log::debug!("cannot resume the wait of thread {}: {error}", call.pid);
     Some(NOT_FOUND)
 }
