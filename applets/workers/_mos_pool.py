@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 
 RECHECK_SECONDS, JOIN_SECONDS, BROKER_SECONDS = 1, 0.05, 0.001
 INTERNALS = {
-    "Pool": """_cache _change_notifier _initializer _inqueue _maxtasksperchild _outqueue _pool
-        _processes _quick_get _quick_put _repopulate_pool _state _worker_handler CLOSE RUN""",
+    "Pool": """_cache _change_notifier _get_sentinels _initializer _inqueue _maxtasksperchild _outqueue
+        _pool _processes _quick_get _quick_put _repopulate_pool _state _worker_handler CLOSE RUN""",
     "Pool._handle_workers": """(cls cache taskqueue ctx Process processes pool inqueue outqueue initializer
         initargs maxtasksperchild wrap_exception)""",
     "Pool._help_stuff_finish": "(inqueue task_handler size)",
@@ -109,6 +109,9 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
             return result
 
         pool._quick_get = get_and_report
+        # The worker handler would spin while a result is unread. The notifier gives it all that it needs.
+        reader = self.results._reader
+        pool._get_sentinels = [it for it in pool._get_sentinels() if it != reader].copy
         super().__init__(pool, self.supervisor.growth)
 
     def workers(self) -> list[Any]:

@@ -238,6 +238,13 @@ fn instances_of_an_unknown_program_are_taken_for_workers() {
 }
 
 #[test]
+fn the_hook_lets_a_pool_sleep_while_a_result_is_unread() {
+    run(
+        "prints ok timeout 90 mosrun --workers=3 -L -h ${PYTHON:-python3} $data/hook.py unread_result",
+    );
+}
+
+#[test]
 fn the_hook_never_breaks_an_import() {
     run(r#"
         for case in no_poll changed_module wrapped_finders; do

@@ -17,6 +17,21 @@ def no_poll():
         assert pool._pool.adapter and pool.apply(abs, [-1]) == 1
 
 
+def unread_result():
+    """Natively, the thread that watches the workers spins meanwhile."""
+    import multiprocessing
+
+    def delay_next_result(_):
+        pool.apply_async(abs, [0])
+        pool._outqueue._reader.poll(None)
+        clock, used = time.pthread_getcpuclockid(pool._worker_handler.ident), None
+        while used != (used := time.clock_gettime_ns(clock)):
+            time.sleep(0.5)
+
+    with multiprocessing.Pool(1) as pool:
+        pool.apply_async(abs, [0], callback=delay_next_result).get(60)
+
+
 def changed_module():
     """The patch for this module fails after its first change."""
     import tempfile
