@@ -138,7 +138,7 @@ fn the_last_steps_before_a_loss_have_their_native_results() {
         r#"
         gcc -o steps $data/last_steps.c || fail gcc
         for case in record_lock memory_limit short_sendfile short_peek interrupted_wait discarded_signal \
-            discarded_by_default discarded_sigcont failed_spawn; do
+            discarded_by_default discarded_sigcont missing_queue failed_spawn; do
             touch stop; ./steps $case <steps >native; rm stop
             mosrun --survive -l -2 ./steps $case <steps >out 2>&1 & p=$!
             until_ok grep '^pos:.1$' /proc/$p/fdinfo/0

@@ -94,6 +94,11 @@ impl Restart {
         self.repeated.filter(|call| call.is_next(regs))
     }
 
+    /// Whether the syscall that a thread with these registers is about to make has been waiting before.
+    pub(super) fn has_waited(&self, nr: u64, regs: &Regs) -> bool {
+        self.waited == Some((nr, regs.rdi))
+    }
+
     /// The number and code of the syscall to which the kernel or mos has rewound a stopped thread.
     pub(super) fn rewound(&self, regs: &Regs) -> Option<(u64, i64)> {
         // The kernel leaves the number in `orig_rax`.
@@ -265,8 +270,8 @@ impl Thread {
             (None, None) => return Ok(None),
         };
         // The destination would report `EIDRM` for an identifier that was never valid.
-        let is_invalid = self.restart.waited != Some((nr, regs.rdi))
-            && is_removed(self.deputy_mut(), nr, regs.rdi)?;
+        let is_invalid =
+            !self.restart.has_waited(nr, &regs) && is_removed(self.deputy_mut(), nr, regs.rdi)?;
         Ok((!is_invalid).then_some((nr, code)))
     }
 

@@ -13,7 +13,7 @@ use crate::sys::mem::{word32, word64};
 use crate::sys::ptrace::Stopped;
 use crate::sys::regs::Regs;
 use crate::sys::status::{EVENT_SECCOMP, Status};
-use crate::sys::{abi, procfs};
+use crate::sys::{abi, ipc, procfs};
 use crate::syscall::interrupted::codes::waiting_code;
 use crate::syscall::{GuestMemory, Resume};
 
@@ -132,6 +132,10 @@ impl Thread {
             (_, resume) => resume,
         };
         let rseq = emulated_rseq.unwrap_or(captured.rseq);
+        let regs = Regs::from_array(captured.registers()?);
+        // A recovery would report `EIDRM` for an identifier that was never valid.
+        let interrupted = (captured.interrupted.or(self.restart.rewound(&regs)))
+            .filter(|(nr, _)| !ipc::is_wait(*nr) || self.restart.has_waited(*nr, &regs));
         let signals = self.pending.iter().chain(&self.deputy().signals);
         Ok(image::Thread {
             tid: self.home_tid().0,
@@ -152,9 +156,7 @@ impl Thread {
             mask: self.mask,
             pending: signals.map(|info| info.to_vec()).collect(),
             cpu_away_ns: self.remote_cpu_ns(),
-            interrupted: captured.interrupted.or(self
-                .restart
-                .rewound(&Regs::from_array(captured.registers()?))),
+            interrupted,
             resume,
             ..captured
         })

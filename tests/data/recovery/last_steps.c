@@ -1,6 +1,7 @@
 // last_steps CASE: loses its node after the steps of a case, and prints what they have left.
 // It can be seen at that point by the offset of its standard input, which needs no recovery point.
 #define _GNU_SOURCE
+#include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
 #include <signal.h>
@@ -8,6 +9,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/msg.h>
 #include <sys/resource.h>
 #include <sys/sendfile.h>
 #include <sys/socket.h>
@@ -74,6 +76,14 @@ static long discarded_signal(void) { return discard(SIGUSR1, SIG_IGN); }
 static long discarded_by_default(void) { return discard(SIGURG, SIG_DFL); }
 static long discarded_sigcont(void) { return discard(SIGCONT, SIG_DFL); }
 
+static long missing_queue(void) {
+    int id = msgget(IPC_PRIVATE, 0600);
+    msgctl(id, IPC_RMID, NULL);
+    int error = msgrcv(id, buffer, 9, 0, 0) < 0 ? errno : 0;
+    await_loss();
+    return error;
+}
+
 static long failed_spawn(void) {
     posix_spawn_file_actions_t actions;
     posix_spawn_file_actions_init(&actions);
@@ -93,5 +103,6 @@ int main(int count, char **words) {
     CASE(discarded_signal);
     CASE(discarded_by_default);
     CASE(discarded_sigcont);
+    CASE(missing_queue);
     CASE(failed_spawn);
 }
