@@ -65,7 +65,7 @@ fn a_process_migrates_again_after_its_host_died_with_an_unregistered_undo_list()
 }
 
 /// `steps` defines `hold`, which keeps the waiting process `$p` in its stub, and `release`, which rolls it back.
-/// The signals arrive in between, or the one that ends the wait arrives afterwards.
+/// The signals arrive in between, or the one that ends the wait arrives afterwards. `SIGWINCH` has no effect.
 fn waits_resume_before_handlers(fault: &str, steps: &str) {
     let text = r#"
         gcc -o wait $data/masked_wait.c || fail gcc
@@ -79,7 +79,7 @@ fn waits_resume_before_handlers(fault: &str, steps: &str) {
         }
         for call in pause sleep child semop sigsuspend ppoll pselect epoll_pwait timed_pwait; do for when in ${moments:-before after}; do
             rm -f out; mosrun --survive -L ./wait $call >out & p=$!
-            until_ok test -s out; until_ok waits; hold
+            until_ok test -s out; until_ok waits; hold; kill -WINCH $p
             case $call in pause | sleep | child | semop) order=2 ;; *) order=21; kill -USR1 $p ;; esac
             [ $when = after ] || end_wait
             release

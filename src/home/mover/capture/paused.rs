@@ -1,5 +1,6 @@
 //! Resumes the threads that a mover has paused, however its work ends.
 
+use std::borrow::Cow;
 use std::io;
 use std::ops::{Deref, DerefMut};
 
@@ -48,15 +49,19 @@ impl Paused {
         let pid = self.pid;
         // This fails if the stubs have resumed the program or have another owner.
         self[0].deputy.raw_call(abi::SYS_GETPID, [0; 6])?;
-        let mut untraced = Vec::new();
+        let mut threads = Vec::new();
         for HeldThread { thread, .. } in self.iter() {
-            if !rollback::defers_pending_signal(pid, thread)? {
-                rollback::cancel(pid, thread.stub)?;
-                untraced.push((thread, thread.tid));
+            let mut thread = Cow::Borrowed(thread);
+            match rollback::defers_pending_signal(pid, &thread)? {
+                // It needs no new frame, but still takes the process's signals before later threads.
+                true => thread.to_mut().interrupted = None,
+                false => rollback::cancel(pid, thread.stub)?,
             }
+            threads.push(thread);
         }
+        let threads = threads.iter().map(|it| (&**it, it.tid));
         let actions = Snapshot::read(pid, self[0].thread.stub)?.saved_actions();
-        for (thread, _, regs) in lasting::woken(pid, untraced.into_iter(), &actions)? {
+        for (thread, _, regs) in lasting::woken(pid, threads, &actions)? {
             let at = thread.stub + FRAME;
             mem::write_all(pid, at, &seize::frame(thread, &regs, at))?;
             transfers_back::close(pid, thread.stub)?;

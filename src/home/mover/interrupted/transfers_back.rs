@@ -144,7 +144,7 @@ pub(crate) fn apart_from<T: Send>(
 }
 
 /// Whether a signal that was sent to a traced thread would not have been seen by one that is not.
-fn is_nothing(tid: i32, signo: i32) -> io::Result<bool> {
+pub(super) fn is_nothing(tid: i32, signo: i32) -> io::Result<bool> {
     let status = procfs::status(tid)?;
     let bit = 1u64 << (signo - 1);
     let default = abi::default_action(signo) == DefaultAction::Ignore;

@@ -8,6 +8,7 @@
 use std::io;
 use std::time::Duration;
 
+use super::transfers_back::is_nothing;
 use crate::image::Thread;
 use crate::migrate::tracee;
 use crate::sys::ptrace::{Now, Stopped};
@@ -66,6 +67,11 @@ pub fn into_call(pid: i32, tid: i32) -> io::Result<Option<Stopped>> {
     loop {
         task = match task.pass_to_syscall(passed)?.wait()? {
             Now::Ended(_) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            // It is pending only because it was blocked, and would end some waits with `EINTR`.
+            Now::Stopped(task, Status::SignalStop(signo)) if is_nothing(tid, signo)? => {
+                passed = 0;
+                task
+            }
             Now::Stopped(task, Status::SignalStop(signo)) if signo != abi::SIGSTOP => {
                 // The call will find it.
                 blocked |= abi::bit(signo);
