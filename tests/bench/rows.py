@@ -20,6 +20,8 @@ REAL_CPUS = 2
 TASKS = {"primes": (15, 60), "joblib": (10, 60), "make": (12, 140), "xargs": (12, 210), "commands": (30, 400)}
 # The milliseconds and kilobytes of a task.
 GAINS = (1, 0), (30, 0), (1000, 0), (30, 100), (1000, 1000), (1000, 20_000)
+# The steps that take a few seconds.
+MESSAGES = {"pool": 80_000, "executor": 60_000, "joblib": 20_000, "queue": 100_000, "pipes": 100_000, "manager": 100_000}
 DATA = "text", "thumbnails", "send", "return", "read", "write"
 LOSSES = "joblib", "long", "short", "append", "command", "memory"
 
@@ -225,6 +227,25 @@ def gain(options, link, milliseconds, kilobytes):
     speed_up = row["CPUs, mos"] / row["CPUs, home alone"]
     check_speed_up("mos", speed_up)
     return {"speed-up": speed_up, **row}
+
+
+def messages(options, link, kind):
+    """The speed-up over home alone, on two nodes with one real CPU each, of a short job whose two workers
+    exchange a small message for each step of about 30 us. A first run has no history."""
+    cluster, seconds, remote, outputs = Cluster(link), {}, {}, []
+    command = f"{PYTHON} messages.py {kind} {round(options.scale * MESSAGES[kind])}"
+    turns = [[("home alone", "")], [(it, f"{options.mosrun} --workers") for it in ("first", "later")]]
+    for side, prefix in (it for turn in turns[:: options.direction] for it in turn):
+        progress(side)
+        output, seconds[side], remote[side], _ = timed(cluster, f"{prefix} {command}")
+        outputs.append(output)
+    compare(outputs)
+    row = {"home alone, s": seconds["home alone"]}
+    for side in "first", "later":
+        row[f"speed-up, {side}"] = seconds["home alone"] / seconds[side]
+        row[f"% remote, {side}"] = 100 * remote[side] / seconds[side]
+        check_speed_up(side, row[f"speed-up, {side}"])
+    return row
 
 
 def loss(options, link, kind, option):
@@ -463,6 +484,7 @@ ROWS = {
     "survive-sort": (survive, "sort", "executor"),
     "survive-tree": (survive, "tree", "joblib"),
     **{f"gain-{ms}-{kb}": (gain, ms, kb) for ms, kb in GAINS},
+    **{f"messages-{it}": (messages, it) for it in MESSAGES},
     **{f"loss-{job}-{it}": (loss, job, it) for job in LOSSES for it in ("no-survive", "default", "retry-tasks", "survive")},
     **{f"fill-{it}": (fill, it) for it in ("pool", "xargs")},
     **{f"bytes-{it}": (traffic, "numpy", it, [8]) for it in (1, 8)},

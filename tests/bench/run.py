@@ -35,7 +35,7 @@ def parse_arguments():
     add("rows", nargs="*", metavar="ROW[:LINK]", help=f"names of rows, or their prefixes (default: {DEFAULT})")
     add("--mosrun", default="", metavar="OPTIONS", help="more options for mosrun, as in --mosrun=--survive")
     add("--rounds", type=int, default=1, help="repeat each row on new clusters; show medians and ranges")
-    add("--scale", type=float, default=1, help="speed, minute, rate: multiply the number of tasks")
+    add("--scale", type=float, default=1, help="speed, minute, rate, messages: multiply the number of tasks")
     add("--servers", type=int, default=8, help="fill: the number of servers (8)")
     add("--cpus", type=int, default=4, help="fill: the CPUs of each server (4)")
     add("--limit", type=int, default=20, help="fill: give up after this many seconds (20)")
