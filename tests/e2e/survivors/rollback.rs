@@ -128,3 +128,13 @@ fn a_process_stopped_by_a_checkpoint_resumes_its_wait_before_it_gets_signals() {
         "#;
     waits_resume_before_handlers("", steps);
 }
+
+#[test]
+fn a_migration_fails_without_waiting_for_a_stopped_process() {
+    let steps = r#"
+        moments=before
+        release() { kill -STOP $p; until_ok grep '^State:.T' /proc/$p/status; end_mover CONT; kill -CONT $p; }
+        "#;
+    let fault = "mos-mover/source.meta:stop,source.pages";
+    waits_resume_before_handlers(fault, &format!("{HOLD_BY_MOVER}{steps}"));
+}

@@ -9,7 +9,7 @@ use crate::home::mover::interrupted::{lasting, rollback, transfers_back};
 use crate::image::Area;
 use crate::image::format::calls::Calls;
 use crate::sys::stub::Snapshot;
-use crate::sys::{abi, mem, unix};
+use crate::sys::{abi, mem, procfs, unix};
 use crate::wire::channel::FRAME;
 
 /// The threads of a process, waiting in their stubs. They resume when this is dropped, and a wait for
@@ -47,8 +47,10 @@ impl Paused {
     /// Spares the warden from tracing each waiting thread, except where only that gives the right result.
     fn end_signalled_waits(&mut self) -> io::Result<()> {
         let pid = self.pid;
-        // This fails if the stubs have resumed the program or have another owner.
-        self[0].deputy.raw_call(abi::SYS_GETPID, [0; 6])?;
+        if procfs::thread_stat(self[0].thread.tid)?.state == b'T' {
+            // Its stubs do not answer, and more signals may arrive before it continues.
+            return Ok(());
+        }
         let mut threads = Vec::new();
         for HeldThread { thread, .. } in self.iter() {
             let mut thread = Cow::Borrowed(thread);
@@ -61,10 +63,16 @@ impl Paused {
         }
         let threads = threads.iter().map(|it| (&**it, it.tid));
         let actions = Snapshot::read(pid, self[0].thread.stub)?.saved_actions();
-        for (thread, _, regs) in lasting::woken(pid, threads, &actions)? {
+        let woken = lasting::woken(pid, threads, &actions)?.into_iter();
+        let frames = Vec::from_iter(woken.map(|(thread, _, regs)| {
             let at = thread.stub + FRAME;
-            mem::write_all(pid, at, &seize::frame(thread, &regs, at))?;
-            transfers_back::close(pid, thread.stub)?;
+            (thread.stub, seize::frame(thread, &regs, at))
+        }));
+        for (stub, frame) in frames {
+            // This fails if the stubs have resumed the program or have another owner.
+            self[0].deputy.raw_call(abi::SYS_GETPID, [0; 6])?;
+            mem::write_all(pid, stub + FRAME, &frame)?;
+            transfers_back::close(pid, stub)?;
         }
         Ok(())
     }
