@@ -24,10 +24,15 @@ requested_masks: "dict[int, set[int]]" = {}
 
 
 class DefaultSize(int):
-    """A pool size that the program has not chosen."""
+    """The size of a process pool, if the program has not chosen it."""
 
-    # The threads that a thread pool starts with, and those that it would have with the job's CPUs.
-    threads = native = 0
+
+class DefaultThreads(int):
+    """The most threads that a thread pool may get, if the program has not chosen its size."""
+
+    # The threads that it starts with, and those that it would have with the job's CPUs.
+    threads: int
+    native: int
 
 
 def is_in_worker() -> bool:

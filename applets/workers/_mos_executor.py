@@ -14,6 +14,7 @@ from threading import RLock, current_thread
 
 import _mos_growth as growth
 from _mos_adapter import Adapter, require, require_common
+from _mos_counts import DefaultSize
 from _mos_queues import View
 from _mos_supervisor import EXIT_SECONDS, Supervisor, WorkerLostError, kill_all
 
@@ -42,7 +43,7 @@ class ExecutorAdapter(Adapter):
         self.recycles |= bool(self.state.get("_max_tasks_per_child"))
         # Held while it starts workers.
         self.starting = RLock()
-        self.supervisor, self.finished = Supervisor(self, executor._max_workers), 0
+        self.supervisor, self.finished = Supervisor(self, take_size(executor)), 0
         self.size, self.has_failed_tasks = executor._max_workers, False
         if self.has_initializer and "_queue_management_thread" in self.state:
             # In Python 3.8, complete() could not be called.
@@ -80,10 +81,11 @@ class ExecutorAdapter(Adapter):
     def start_allowed(self, executor: Any, start: Callable[[Any], None]) -> None:
         supervisor = self.supervisor
         with self.starting:
-            if self.size != executor._max_workers:  # loky has resized it.
+            size = take_size(executor)
+            if self.size != size:  # loky has resized it.
                 self.size = executor._max_workers
                 supervisor.growth.close()
-                supervisor.growth = growth.of_processes(self.size)
+                supervisor.growth = growth.of_processes(size)
             try:
                 allowed = None
                 while allowed != supervisor.growth.allowed:
@@ -206,9 +208,20 @@ def adapter_of(reader: object) -> Any:
     return getattr(reader, "_mos_adapter", None)
 
 
+def take_size(executor: Any) -> int:
+    """Leaves a plain int in the executor, since the program may store it or size another pool by it."""
+    size: int = executor._max_workers
+    if isinstance(size, DefaultSize):
+        executor._mos_default_size, executor._max_workers = size, int(size)
+    return (
+        DefaultSize(size) if size == vars(executor).get("_mos_default_size") else size
+    )
+
+
 def create(executor: Any, init: Callable[[], None]) -> None:
     """It gets its adapter with its first worker."""
     init()
+    take_size(executor)
 
 
 def check_internals(module: ModuleType, kind: type[ExecutorAdapter]) -> None:

@@ -82,7 +82,7 @@ def of_processes(size: int) -> Growth:
 class ThreadGrowth(Growth):
     """All threads share one node's memory, so they start only if the pool is stuck."""
 
-    def __init__(self, size: counts.DefaultSize) -> None:
+    def __init__(self, size: counts.DefaultThreads) -> None:
         super().__init__(size, min(size.threads, size))
         self.native = max(min(size.native, size), self.allowed)
         self.busy_step, self.max_kb = 1, 0

@@ -12,7 +12,7 @@ from contextlib import suppress
 from time import sleep
 
 from _mos_adapter import Adapter, require, require_common
-from _mos_counts import DefaultSize
+from _mos_counts import DefaultThreads
 from _mos_growth import ThreadGrowth
 from _mos_queues import View
 from _mos_supervisor import Supervisor, WorkerLostError
@@ -228,7 +228,7 @@ def create(pool: Any, init: Callable[[], None]) -> None:
                 raise
             supervisor.resume()
             return
-        if isinstance(pool._processes, DefaultSize):
+        if isinstance(pool._processes, DefaultThreads):
             ThreadPoolAdapter(pool, ThreadGrowth(pool._processes))
         pool._repopulate_pool()
 

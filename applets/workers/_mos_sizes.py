@@ -35,7 +35,7 @@ def node_cpus() -> int:
 def thread_pool_size(threads: int, most: int, native: int = 0) -> int:
     if most <= threads or not CAN_GROW:
         return threads
-    size = DefaultSize(most)
+    size = counts.DefaultThreads(most)
     size.threads, size.native = threads, native or most
     return size
 

@@ -10,7 +10,7 @@ import threading
 from contextlib import suppress
 
 from _mos_adapter import require
-from _mos_counts import DefaultSize
+from _mos_counts import DefaultThreads
 from _mos_growth import ThreadGrowth
 
 TYPE_CHECKING = False
@@ -41,7 +41,7 @@ class Threads(set):  # type: ignore[type-arg]
 class Watcher:
     """While tasks wait, it has a thread, which threading.enumerate() does not list."""
 
-    def __init__(self, size: DefaultSize) -> None:
+    def __init__(self, size: DefaultThreads) -> None:
         self.growth = ThreadGrowth(size)
         self.unfinished = self.finished = 0
         # A finalizer or signal handler may submit a task.
@@ -94,7 +94,7 @@ def add_thread(executor: Any) -> bool:
 
 def create(executor: Any, init: Callable[[], None]) -> None:
     init()
-    if isinstance(executor._max_workers, DefaultSize):
+    if isinstance(executor._max_workers, DefaultThreads):
         watcher = executor._mos_watcher = Watcher(executor._max_workers)
         executor._max_workers, executor._threads = watcher.growth.allowed, Threads()
 

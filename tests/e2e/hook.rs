@@ -43,6 +43,11 @@ fn a_worker_flushes_only_its_own_output() {
 }
 
 #[test]
+fn a_thread_pool_may_take_its_size_from_a_process_pool() {
+    run("unseen borrowed_sizes");
+}
+
+#[test]
 fn terminate_ends_a_worker_that_ignores_sigterm() {
     run("passes mosrun --workers=3 $python $data/unseen.py survives_sigterm");
 }

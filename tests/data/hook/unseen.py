@@ -7,7 +7,9 @@ import os
 import signal
 import sys
 import tempfile
-from concurrent.futures import ProcessPoolExecutor
+import threading
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from multiprocessing.pool import ThreadPool
 
 FORK = multiprocessing.get_context("fork")
 
@@ -148,6 +150,18 @@ def no_traced_file():
     hook = os.environ.get("PYTHONPATH", "none").split(":")[0]
     assert any("pool.py" in it for it in files)
     assert not [it for it in files if it.startswith(hook)], files
+
+
+def borrowed_sizes():
+    """A size that is taken from another pool is an ordinary number."""
+    with ProcessPoolExecutor() as executor, FORK.Pool() as pool:
+        for size in executor._max_workers, pool._processes:
+            assert type(size) is int
+            meeting = threading.Barrier(size)
+            with ThreadPoolExecutor(size) as threads:
+                assert len(set(threads.map(meeting.wait, [60] * size))) == size
+            with ThreadPool(size) as threads:
+                assert len(set(threads.map(meeting.wait, [60] * size))) == size
 
 
 if __name__ == "__main__":
