@@ -13,13 +13,41 @@ printf 'target:\n\ttool >$@\n' >Makefile
 rebuilds make; says "/target may be incomplete, and has been renamed"
 [ "$(cat target.incomplete-$p)" = 1 ] || fail "the data is gone"
 
-echo earlier >log
-printf 'target: input\n\t: >$@\n\ttool >>$@ 3>>log\n' >Makefile
-rebuilds make; says "/target may be incomplete, and has been dated"
-[ "$(cat log)" = earlier ] || fail "the log is gone"
+# No date has make rebuild a target without prerequisites. Older files keep their names and data.
+echo earlier | tee log >source; touch -r input source
+printf 'target:\n\t: >$@\n\ttool >>$@ 3>>log 4<>source; echo later >>log\n' >Makefile
+rebuilds make; says "/target may be incomplete, and has been renamed"
+[ "$(echo $(cat log))" = "earlier later" ] || fail "the log is gone"
+[ ! source -ot input ] && ! grep source said || fail "an unchanged file is taken for an output"
 
-# ninja's log still has the entry of the first build.
-printf 'rule run\n command = tool >$out\nbuild target: run input\n' >build.ninja
+# An older target that is rebuilt in place cannot be told from a log.
+echo old >target; touch -d '2 days ago' target
+printf 'target: input\n\t: >$@\n\ttool >>$@\n' >Makefile
+rebuilds make; says "/target may be incomplete, and may also hold earlier data; it has only been dated 1970"
+
+# A journal stays with its database, whether that is older than the build or not.
+echo rows >old.db
+printf 'target:\n\ttool 1<>$@ 3<>old.db 4<>old.db-wal 5<>new.db 6<>new.db-wal\n' >Makefile
+rebuilds make
+ls old.db new.db.incomplete-$p new.db.incomplete-$p-wal >/dev/null && [ ! -e old.db-wal.incomplete-$p ] ||
+    fail "a journal is separated: $(cat said)"
+
+# The longest name, a name that is not UTF-8, and a new name that is taken.
+long=$(printf %0255d 0) odd=$(printf 'odd\377')
+printf 'target:\n\techo mine >$@.incomplete-$$PPID; tool >$@ 3>>%s 4>>%s\n' $long $odd >Makefile
+rebuilds make; says "/target may be incomplete, and has been renamed to .*/target.incomplete-$p-2"
+[ "$(cat target.incomplete-$p)" = mine ] || fail "a file is overwritten"
+ls 000*.incomplete-$p $odd.incomplete-$p >/dev/null || fail "$case: $(cat said)"
+
+if [ "$(id -u)" != 0 ]; then
+    mkdir fixed; : >fixed/target; chmod a-w fixed
+    printf 'target:\n\ttool >fixed/$@\n' >Makefile
+    start -L -2 make; lose; ends 137; chmod u+w fixed
+    says "/target may be incomplete, and cannot be renamed (Permission denied.*only been dated 1970"
+fi
+
+# ninja's log still has the entry of the first build, and with restat it ignores the time of the target.
+printf 'rule run\n command = tool >>$out\n restat = 1\nbuild target: run input\n' >build.ninja
 ninja >/dev/null; rm target
 rebuilds ninja
 

@@ -49,7 +49,7 @@ impl Aftermath {
             inherited,
             watches: Vec::new(),
             makes: Vec::new(),
-            unfinished: Unfinished::default(),
+            unfinished: Unfinished::new(),
             paused: Paused::default(),
             cleanup: Cleanup::default(),
             stalls: Vec::new(),

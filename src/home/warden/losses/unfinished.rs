@@ -1,27 +1,41 @@
 //! Keeps the next build from using the files that recipes were writing when make or ninja itself was lost.
 //!
-//! Nothing else knows which of them are targets, so none is deleted. One that was being overwritten is
-//! renamed. Any other could hold earlier data, and is only made older than any prerequisite.
+//! Nothing else knows which of them are targets, so none is deleted. A file that holds only the output of
+//! this build is renamed, because every rule builds a missing target. An older file that was being updated
+//! may be a log, a database or a source, so it keeps its name, and is made older than any prerequisite.
 
 use std::collections::BTreeMap;
-use std::fs::{File, Metadata};
-use std::io;
+use std::ffi::OsStr;
+use std::fs::{self, File, Metadata};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use super::RECENT;
 use super::command::Command;
 use crate::sys::ids::Pid;
-use crate::sys::procfs;
+use crate::sys::{process, procfs};
 
 /// Some programs take a time of 0 to mean that the file is missing.
 const OLD_TIME: Duration = Duration::from_secs(1);
+/// The unit of a process's start time, and the most by which the times of files lag behind the clock.
+const TICK: Duration = Duration::from_millis(10);
+/// The bytes of a name that are kept. The rest of `NAME_MAX` is for the suffixes.
+const MAX_STEM: usize = 200;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Access {
+    Overwrite,
+    Append,
+    ReadWrite,
+}
 
 struct Output {
     /// The device and the inode.
     identity: (u64, u64),
-    /// It is neither read nor appended to, as a database or a log would be.
-    is_overwritten: bool,
+    access: Access,
+    build_start: SystemTime,
     seen_at: Instant,
 }
 
@@ -29,59 +43,177 @@ fn identity(file: &Metadata) -> (u64, u64) {
     (file.dev(), file.ino())
 }
 
-fn outputs(Pid(pid): Pid) -> impl Iterator<Item = (String, Output)> {
-    let output = move |(fd, path)| {
+fn outputs(Pid(pid): Pid, build_start: SystemTime) -> impl Iterator<Item = (PathBuf, Output)> {
+    let output = move |fd| {
         let flags = procfs::open_file(pid, fd).ok()?.0 as i32;
+        let access = match flags & libc::O_ACCMODE {
+            libc::O_RDONLY => return None,
+            libc::O_WRONLY if flags & libc::O_APPEND == 0 => Access::Overwrite,
+            libc::O_WRONLY => Access::Append,
+            _ => Access::ReadWrite,
+        };
         let link = procfs::fd_path(pid, fd);
-        let file = (flags & libc::O_ACCMODE != libc::O_RDONLY).then(|| std::fs::metadata(link))?;
         let output = Output {
-            identity: identity(&file.ok().filter(Metadata::is_file)?),
-            is_overwritten: flags & (libc::O_ACCMODE | libc::O_APPEND) == libc::O_WRONLY,
+            identity: identity(&fs::metadata(&link).ok().filter(Metadata::is_file)?),
+            access,
+            build_start,
             seen_at: Instant::now(),
         };
-        Some((path, output))
+        Some((fs::read_link(link).ok()?, output))
     };
-    procfs::fds(pid).into_iter().flatten().filter_map(output)
+    let fds = procfs::descriptors(pid).into_iter().flatten();
+    fds.filter_map(output)
 }
 
-/// The files that were open for writing in recipes, by their build tool and their path.
-#[derive(Default)]
-pub(super) struct Unfinished(BTreeMap<(Pid, String), Output>);
+pub(super) struct Unfinished {
+    /// The files that were open for writing in recipes, by their build tool and their path.
+    outputs: BTreeMap<(Pid, PathBuf), Output>,
+    warden_start: SystemTime,
+}
 
 impl Unfinished {
+    pub(super) fn new() -> Unfinished {
+        Unfinished {
+            outputs: BTreeMap::new(),
+            warden_start: SystemTime::now(),
+        }
+    }
+
+    /// The kernel gives only the tick. A file that was created in it, but before the job, is not the build's.
+    fn start_of(&self, tool: Pid) -> SystemTime {
+        let Ok(stat) = procfs::stat(tool.0) else {
+            return self.warden_start;
+        };
+        let boot = SystemTime::now() - Duration::from_nanos(process::boottime_ns() as u64);
+        let start = boot + TICK.mul_f64(stat.start_time as f64);
+        self.warden_start.clamp(start - TICK, start + TICK)
+    }
+
     /// Call before a process of `recipes` dies: their `tool` may be the next to be found lost.
     pub(super) fn note(&mut self, tool: Pid, recipes: &Command) {
-        self.0.retain(|_, it| it.seen_at.elapsed() < RECENT);
-        let own = Vec::from_iter(outputs(tool).map(|(_, it)| it.identity));
-        let all = recipes.members().into_iter().flat_map(outputs);
+        self.outputs.retain(|_, it| it.seen_at.elapsed() < RECENT);
+        let start = self.start_of(tool);
+        let own = Vec::from_iter(outputs(tool, start).map(|(_, it)| it.identity));
+        let members = recipes.members().into_iter();
+        let all = members.flat_map(|it| outputs(it, start));
         let all = all.filter(|(_, it)| !own.contains(&it.identity));
-        self.0.extend(all.map(|(path, it)| ((tool, path), it)));
+        self.outputs
+            .extend(all.map(|(path, it)| ((tool, path), it)));
     }
 
     /// Call when the recipes of a lost `tool` have ended. Returns a sentence about each file.
     pub(super) fn invalidate(&mut self, tool: Pid) -> Vec<String> {
-        let describe = |((_, path), output): ((Pid, String), Output)| {
-            let now = std::fs::symlink_metadata(&path).ok();
-            now.filter(|it| identity(it) == output.identity)?;
-            let result = invalidate(&path, &output, tool)
-                .unwrap_or_else(|error| format!("cannot be marked as out of date: {error}"));
-            Some(format!("{path} may be incomplete, and {result}"))
-        };
-        let all = std::mem::take(&mut self.0).into_iter();
-        let (files, others): (Vec<_>, Vec<_>) = all.partition(|it| it.0.0 == tool);
-        self.0.extend(others);
+        let mut files = BTreeMap::new();
+        for ((owner, path), output) in std::mem::take(&mut self.outputs) {
+            if owner == tool {
+                files.insert(path, output);
+            } else {
+                self.outputs.insert((owner, path), output);
+            }
+        }
         // In a recursive build, other tools have them too, and may be found lost much later.
-        self.0
-            .retain(|(_, path), _| !files.iter().any(|it| it.0.1 == *path));
-        files.into_iter().filter_map(describe).collect()
+        self.outputs
+            .retain(|(_, path), _| !files.contains_key(path));
+        let files = files.into_iter().filter_map(Leftover::find);
+        let groups = group(files).into_iter();
+        groups.flat_map(|it| invalidate(&it, tool)).collect()
     }
 }
 
-fn invalidate(path: &str, output: &Output, tool: Pid) -> io::Result<String> {
-    let name = format!("{path}.incomplete-{tool}");
-    if output.is_overwritten && !std::fs::exists(&name)? && std::fs::rename(path, &name).is_ok() {
-        return Ok(format!("has been renamed to {name}"));
+/// An output after the end of its recipe.
+struct Leftover {
+    path: PathBuf,
+    access: Access,
+    /// It existed before the build. False if the filesystem keeps no time of creation.
+    is_older: bool,
+    /// The build has changed it.
+    is_changed: bool,
+}
+
+impl Leftover {
+    fn find((path, output): (PathBuf, Output)) -> Option<Leftover> {
+        let file = fs::symlink_metadata(&path).ok()?;
+        let changed = Duration::new(file.ctime().try_into().ok()?, file.ctime_nsec() as u32);
+        let is_older = file.created().is_ok_and(|it| it < output.build_start);
+        (identity(&file) == output.identity).then(|| Leftover {
+            path,
+            access: output.access,
+            is_older,
+            is_changed: !is_older || SystemTime::UNIX_EPOCH + changed >= output.build_start,
+        })
     }
-    File::open(path)?.set_modified(SystemTime::UNIX_EPOCH + OLD_TIME)?;
-    Ok("has been dated 1970 so that it is built again".to_owned())
+
+    fn name(&self) -> &[u8] {
+        self.path.file_name().unwrap_or_default().as_bytes()
+    }
+
+    /// A database finds its journal by extending its own name, and is corrupt without it.
+    fn may_be_journal_of(&self, database: &Leftover) -> bool {
+        database.access == Access::ReadWrite
+            && self.access == Access::ReadWrite
+            && self.path.parent() == database.path.parent()
+            && self.name().starts_with(database.name())
+    }
+}
+
+/// Each group is a file, followed by its journals. `files` are sorted by their paths.
+fn group(files: impl Iterator<Item = Leftover>) -> Vec<Vec<Leftover>> {
+    let mut groups: Vec<Vec<Leftover>> = Vec::new();
+    for file in files {
+        match groups.iter_mut().find(|it| file.may_be_journal_of(&it[0])) {
+            Some(group) => group.push(file),
+            None => groups.push(vec![file]),
+        }
+    }
+    groups
+}
+
+fn invalidate(group: &[Leftover], tool: Pid) -> Vec<String> {
+    let has_earlier_data = |it: &Leftover| it.is_older && it.access != Access::Overwrite;
+    let keeps_names = group.iter().any(has_earlier_data);
+    let describe = |(file, new_path): (&Leftover, PathBuf)| {
+        let result = if keeps_names {
+            backdate(&file.path, "may also hold earlier data")
+        } else if let Err(error) = fs::rename(&file.path, &new_path) {
+            backdate(&file.path, &format!("cannot be renamed ({error})"))
+        } else {
+            format!("has been renamed to {}", new_path.display())
+        };
+        format!("{} may be incomplete, and {result}", file.path.display())
+    };
+    let files = group.iter().zip(new_paths(group, tool));
+    let files = files.filter(|(it, _)| it.is_changed);
+    files.map(describe).collect()
+}
+
+/// Unused paths, in which the names of the journals still extend the name of the first file.
+fn new_paths(group: &[Leftover], tool: Pid) -> Vec<PathBuf> {
+    let first = group[0].name();
+    let is_continuation = |index: &usize| first.get(*index).is_some_and(|it| it >> 6 == 0b10);
+    // Some filesystems refuse a name with a cut UTF-8 sequence.
+    let end = (0..=MAX_STEM.min(first.len())).rfind(|it| !is_continuation(it));
+    let stem = &first[..end.unwrap_or(0)];
+    let (mut mark, mut attempt) = (format!(".incomplete-{tool}"), 1);
+    loop {
+        let new_path = |file: &Leftover| {
+            let name = [stem, mark.as_bytes(), &file.name()[first.len()..]].concat();
+            file.path.with_file_name(OsStr::from_bytes(&name))
+        };
+        let paths = Vec::from_iter(group.iter().map(new_path));
+        if paths.iter().all(|it| it.symlink_metadata().is_err()) {
+            return paths;
+        }
+        attempt += 1;
+        mark = format!(".incomplete-{tool}-{attempt}");
+    }
+}
+
+/// For a file that keeps its name. Returns the end of the sentence about it, which starts with `reason`.
+fn backdate(path: &Path, reason: &str) -> String {
+    let set_time = |file: File| file.set_modified(SystemTime::UNIX_EPOCH + OLD_TIME);
+    let result = match File::open(path).and_then(set_time) {
+        Ok(()) => "it has only been dated 1970".to_owned(),
+        Err(error) => format!("its time cannot be changed ({error})"),
+    };
+    format!("{reason}; {result}, so delete it if it is a target")
 }
