@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import select
 import sys
-from importlib import import_module
 from operator import attrgetter
 
 TYPE_CHECKING = False
@@ -55,6 +54,11 @@ def has_green_threads() -> bool:
     """The broker and the template block in syscalls. eventlet removes poll()."""
     libraries = {"eventlet", "gevent.monkey"} & sys.modules.keys()
     return bool(libraries) or not hasattr(select, "poll")
+
+
+def import_module(name: str) -> Any:
+    __import__(name)
+    return sys.modules[name]
 
 
 def sibling(process: object, name: str) -> Any:

@@ -1,6 +1,8 @@
 """Tells a worker's host where its tasks begin and end, and finds output that the host cannot see yet."""
 
 import _thread
+import atexit
+import builtins
 import functools
 import io
 import os
@@ -10,7 +12,7 @@ from contextlib import suppress
 from weakref import WeakSet, finalize, ref
 
 import _mos_warden as warden
-from _mos_warden import tell_host
+from _mos_warden import hook, tell_host
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -137,12 +139,9 @@ def is_relevant(handler: object) -> bool:
 
 @functools.lru_cache(None)
 def patch_once() -> None:
-    import atexit
-    from importlib.machinery import SourceFileLoader
-
     # Every worker imports the packages that it needs, so their effects do not belong to a task.
-    run = unwatched(SourceFileLoader.exec_module, on_module_start)
-    setattr(SourceFileLoader, "exec_module", run)  # noqa: B010
+    loader = hook.external.SourceFileLoader
+    loader.exec_module = unwatched(loader.exec_module, on_module_start)
     register: Any = atexit.register
     init: Any = finalize.__init__
 
@@ -185,8 +184,6 @@ def stop_watching() -> None:
 def track_files() -> None:
     """Under --retry-tasks, a file in append mode may stay open from one task to the next."""
     global tracking_pid
-    import builtins
-
     import _mos_counts
 
     def open_and_note(
@@ -219,9 +216,7 @@ def declare_files(is_forced: bool = False) -> "list[Any]":
 
 @functools.lru_cache(None)
 def libc() -> "Any":
-    import ctypes
-
-    return ctypes.CDLL(None)
+    return hook.standard("ctypes").CDLL(None)
 
 
 def has_buffered_records() -> bool:

@@ -96,8 +96,7 @@ class ThreadGrowth(Growth):
         if stalled < BUSY_SECONDS:
             self.allowed = self.native if self.allowed < self.native else self.size
             return
-        import resource
-
+        resource = warden.hook.standard("resource")
         peak_kb = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
         self.max_kb = self.max_kb or peak_kb + MAX_BUSY_GROWTH_KB
         if peak_kb <= self.max_kb:

@@ -20,9 +20,9 @@ class Kernel:
         self.mos, self.failure, self.last_notice = mos, failure, ""
 
     def before_cell(self, *_: object) -> None:
-        import json
-        import subprocess
-
+        json, subprocess = map(
+            sys.modules["_mos_hook"].standard, ["json", "subprocess"]
+        )
         command = [RECOUNT, self.failure] if self.failure else [RECOUNT]
         try:
             output = subprocess.check_output(

@@ -9,6 +9,8 @@ from fcntl import fcntl
 from struct import pack
 from weakref import WeakSet
 
+from _mos_warden import hook
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
@@ -120,12 +122,11 @@ class Kept:
 
     def move_to_file(self) -> None:
         """If the disk is full, it has neither data nor a file afterwards."""
-        import tempfile
-
+        tempfile = hook.standard("tempfile")
         data, self.data = self.data, None
         directory = os.environ.get("TMPDIR") or "/var/tmp"
         with suppress(OSError):
-            self.file = self.file or tempfile.TemporaryFile("w+b", 0, dir=directory)  # noqa: SIM115
+            self.file = self.file or tempfile.TemporaryFile("w+b", 0, dir=directory)
             private.add(self.file)
             while data:
                 data = data[self.file.write(data) :]

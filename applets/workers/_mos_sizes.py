@@ -14,7 +14,8 @@ if TYPE_CHECKING:
 
     Arguments = dict[str, Any]
 
-DIRECTORY: str = sys.modules["_mos_hook"].DIRECTORY
+hook = sys.modules["_mos_hook"]
+DIRECTORY: str = hook.DIRECTORY
 # The adapters know the pools of Python 3.8 and later.
 CAN_GROW = sys.hexversion >= 0x03080000
 
@@ -40,25 +41,29 @@ def thread_pool_size(threads: int, most: int, native: int = 0) -> int:
     return size
 
 
+def wraps(original: object) -> "Any":
+    """Most Python processes need no functools."""
+    return hook.standard("functools").wraps(original)
+
+
 def before(owner: object, name: str, change: "Callable[[Arguments], None]") -> None:
     """Lets change(arguments) edit the arguments that were passed to a method, by name."""
-    import functools
+    method = inner = getattr(owner, name)
+    while hasattr(inner, "__wrapped__"):
+        inner = inner.__wrapped__
 
-    method = getattr(owner, name)
-
-    @functools.wraps(method)
     def wrapper(*args: object, **kwargs: object) -> object:
         try:
-            import inspect
-
-            call = inspect.signature(method).bind(*args, **kwargs)
-            change(call.arguments)
-            args, kwargs = call.args, call.kwargs
+            code = inner.__code__
+            names = code.co_varnames[: min(code.co_argcount, len(args))]
+            arguments = dict(**dict(zip(names, args)), **kwargs)
+            change(arguments)
+            args, kwargs = (*map(arguments.pop, names), *args[len(names) :]), arguments
         except Exception:  # noqa: BLE001, S110
             pass  # The method itself accepts or rejects such arguments.
         return method(*args, **kwargs)
 
-    setattr(owner, name, wrapper)
+    setattr(owner, name, wraps(method)(wrapper))
 
 
 def size_pool(arguments: "Arguments", name: str) -> None:
@@ -107,11 +112,8 @@ def patch_popen(module: "ModuleType") -> None:
 
 def patch_subprocess(module: "ModuleType") -> None:
     """A child that divides its input by the count must get the same one, whatever its PYTHONPATH."""
-    import functools
-
     init = module.Popen.__init__
 
-    @functools.wraps(init)
     def init_with_hook(self: object, *args: object, **kwargs: "Any") -> None:
         env = os.environ if kwargs.get("env") is None else kwargs["env"]
         if len(args) < 2 and "MOS_WORKERS" in list(env):
@@ -121,7 +123,7 @@ def patch_subprocess(module: "ModuleType") -> None:
                 kwargs["env"] = {**env, "PYTHONPATH": path}
         init(self, *args, **kwargs)
 
-    module.Popen.__init__ = init_with_hook
+    module.Popen.__init__ = wraps(init)(init_with_hook)
 
 
 def patch_pool(module: "ModuleType") -> None:
@@ -231,7 +233,7 @@ def patch_local_cluster(module: "ModuleType") -> None:
             (arguments.get("threads_per_worker") or 1) / min(counts.count, cpus),
             1.0,
         )
-        arguments.setdefault("worker_kwargs", {}).setdefault("memory_limit", share)
+        arguments.setdefault("memory_limit", share)
 
     before(module.LocalCluster, "__init__", change)
 

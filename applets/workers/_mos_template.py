@@ -287,9 +287,7 @@ def fork() -> int:
     """If it is safe, this bypasses the handlers of os.register_at_fork(), which have just run."""
     if len(os.listdir("/proc/self/task")) == 1:
         with suppress(AttributeError, ImportError, OSError):
-            import ctypes
-
-            return int(ctypes.PyDLL(None).fork())
+            return int(hook.standard("ctypes").PyDLL(None).fork())
     return os.fork()
 
 

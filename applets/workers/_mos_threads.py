@@ -4,6 +4,7 @@ All threads of a process run on one node, and these libraries' threads spin whil
 """
 
 import os
+import sys
 
 import _mos_counts as counts
 
@@ -113,8 +114,7 @@ def patch_numba_config(module: "ModuleType") -> None:
 
 def patch_numba(module: "ModuleType") -> None:
     """numba rejects more threads than it has started. Compiled code can call its setter too."""
-    import functools
-
+    functools = sys.modules["_mos_hook"].standard("functools")
     original = module.set_num_threads
     started, count = module.config.NUMBA_NUM_THREADS, counts.count
 

@@ -1,6 +1,7 @@
 """Requests to the job's warden and to a worker's host, and messages to the user."""
 
 import os
+import sys
 from errno import EAGAIN, ENOENT, EOWNERDEAD
 from time import monotonic
 
@@ -25,6 +26,7 @@ HOST_FD = -0x6D6F74
 BEGIN, END, STOP, PAUSE, RESUME, BEGIN_EXEMPT, IS_WATCHED = range(7)
 # The least time between two reports of finished tasks.
 REPORT_SECONDS = 1
+hook = sys.modules["_mos_hook"]
 
 
 def ask(name: str, value: int) -> int:
@@ -37,13 +39,12 @@ def ask(name: str, value: int) -> int:
             return error.errno
     # Under --no-intercept, only a marked syscall reaches the warden.
     try:
-        import ctypes
-
+        ctypes = hook.standard("ctypes")
         libc = ctypes.CDLL(None, use_errno=True)
         libc.syscall(SYS_OPEN, path, os.O_CREAT, value, OWN_REQUEST)
     except (AttributeError, ImportError, OSError):
         return ENOENT
-    return ctypes.get_errno()
+    return int(ctypes.get_errno())
 
 
 def tell_user(text: str) -> None:

@@ -10,7 +10,6 @@ import sys
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable  # noqa: F401
-    from importlib.machinery import ModuleSpec  # noqa: F401
     from types import CodeType, ModuleType  # noqa: F401
     from typing import Any  # noqa: F401
 
@@ -54,6 +53,14 @@ is_loky_worker = words[1:2] == ["--process-name"] and "LokyProcess" in str(words
 repeats_tasks = sys.version_info >= (3, 8) and bool(os.environ.get("MOS_RETRY_TASKS"))
 # For each module, the patches that --workers and a Jupyter kernel need.
 patches = {}  # type: dict[str, list[Callable[[ModuleType], None]]]
+# The import system's own modules, which need no import. Python 2 has none.
+bootstrap = sys.modules.get("_frozen_importlib")  # type: Any
+external = sys.modules.get("_frozen_importlib_external")  # type: Any
+# The directories of the standard library.
+standard_path = []  # type: list[str]
+# The standard modules that only the hook has imported, each with its submodules.
+withheld = {}  # type: dict[str, dict[str, ModuleType]]
+standard_modules = {}  # type: dict[str, ModuleType]
 
 
 def announce(what):
@@ -143,10 +150,111 @@ class OwnLoader(Loader):
     def exec_module(self, module):
         # type: (Any) -> None
         name = module.__name__
-        exec(hide(self.loader.get_code(name), name), vars(module))  # noqa: S102
-        # A lazy import must not happen later, within a patched import or a forked child.
-        for key in list(vars(module)):
-            getattr(module, key)
+        code = hide(self.loader.get_code(name), name)
+        with StandardImports(code.co_names):
+            exec(code, vars(module))  # noqa: S102
+            # A lazy import must not happen later, within a patched import or a forked child.
+            for key in list(vars(module)):
+                getattr(module, key)
+
+
+class WithheldLoader(Loader):
+    """Returns a module that the hook has imported, instead of running it again."""
+
+    def create_module(self, spec):
+        # type: (Any) -> Any
+        return withheld[spec.name][spec.name]
+
+    def exec_module(self, module):
+        # type: (Any) -> None
+        module.__spec__.loader = self.loader
+        sys.modules.update(withheld.pop(module.__name__))
+
+
+class StandardImports:
+    """While the hook imports, its thread finds the standard library before the program's files.
+
+    Afterwards the new modules are withheld from sys.modules, where they would hide such files.
+    """
+
+    local = None  # type: Any
+
+    def __init__(self, names):
+        # type: (tuple[str, ...]) -> None
+        """The program may already have imported its own modules by these names."""
+        self.own = [it for it in names if it in sys.modules and hides_standard(it)]
+        self.found = set()  # type: set[str]
+
+    def __enter__(self):
+        # type: () -> None
+        self.displaced = {it: sys.modules.pop(it) for it in self.own}
+        self.outer, self.local.current = getattr(self.local, "current", None), self
+
+    def find_spec(self, name):
+        # type: (str) -> Any
+        spec = standard_spec(name)
+        if spec:
+            self.found.add(name)
+        return spec
+
+    def __exit__(self, *_):
+        # type: (object) -> None
+        self.local.current = self.outer
+        for name in self.found & set(sys.modules):
+            # Another thread may be importing a part of this package.
+            is_package = hasattr(sys.modules[name], "__path__")
+            if is_package and sys.modules["_thread"]._count():
+                spec = external.PathFinder.find_spec(name)
+                if spec and is_standard(spec):
+                    continue
+            keys = [it for it in list(sys.modules) if it.split(".")[0] == name]
+            withheld[name] = {it: sys.modules[it] for it in keys}
+            for key in keys:
+                del sys.modules[key]
+        sys.modules.update(self.displaced)
+
+
+def find_standard_path():
+    # type: () -> None
+    """PYTHONPATH precedes these directories, and installed packages follow them."""
+    library = os.path.dirname(getattr(os, "__file__", ""))
+    for entry in sys.path[sys.path.index(library) if library in sys.path else 0 :]:
+        if entry.endswith("-packages"):
+            break
+        standard_path.append(entry)
+
+
+def standard_spec(name):
+    # type: (str) -> Any
+    """Returns None for a module that is part of the interpreter, since no file can hide that."""
+    if "." in name or name in sys.builtin_module_names:
+        return None
+    if sys.modules["_imp"].is_frozen(name):
+        return None
+    return external.PathFinder.find_spec(name, standard_path)
+
+
+def is_standard(spec):
+    # type: (Any) -> bool
+    origin = getattr(spec, "origin", None) or ""
+    return bool(origin) and any(
+        origin.startswith(it + "/" + spec.name) for it in standard_path
+    )
+
+
+def hides_standard(name):
+    # type: (str) -> bool
+    spec = getattr(sys.modules[name], "__spec__", None)
+    return not is_standard(spec) and bool(standard_spec(name))
+
+
+def standard(name):
+    # type: (str) -> Any
+    """Imports a standard module. The hook's functions use this instead of an import statement."""
+    if name not in standard_modules:
+        with StandardImports((name,)):
+            standard_modules[name] = __import__(name)
+    return standard_modules[name]
 
 
 class NumpyLoader(Loader):
@@ -186,12 +294,10 @@ class NumpyLoader(Loader):
 
 
 def own_spec(name):
-    # type: (str) -> ModuleSpec | None
-    from importlib.machinery import ModuleSpec, SourceFileLoader
-
+    # type: (str) -> Any
     path = os.path.join(DIRECTORY, name + ".py")
-    loader = OwnLoader(SourceFileLoader(name, path))  # type: Any
-    return ModuleSpec(name, loader) if os.path.exists(path) else None
+    loader = OwnLoader(external.SourceFileLoader(name, path))
+    return bootstrap.ModuleSpec(name, loader) if os.path.exists(path) else None
 
 
 class Finder:
@@ -200,18 +306,29 @@ class Finder:
         if name.startswith("_mos_"):
             return own_spec(name)
         is_numpy = NUMPY_DISABLE and name.endswith("._multiarray_umath")
-        if name not in ALWAYS_PATCHED and name not in patches and not is_numpy:
+        is_patched = name in ALWAYS_PATCHED or name in patches or is_numpy
+        imports = getattr(StandardImports.local, "current", None)
+        spec = imports and imports.find_spec(name)
+        if not spec and (is_patched or name in withheld):
+            spec = self.find_elsewhere(name, path, target)
+        if not spec:
             return None
+        if name in withheld and is_standard(spec):
+            spec.loader = WithheldLoader(spec.loader)
+        elif is_numpy and (spec.origin or "").endswith(".so"):
+            spec.loader = NumpyLoader(spec.loader)
+        elif is_patched and hasattr(spec.loader, "exec_module"):
+            spec.loader = Loader(spec.loader)
+        return spec
+
+    def find_elsewhere(self, name, path, target):
+        # type: (str, Any, Any) -> Any
         if self not in sys.meta_path:  # The program has wrapped the finders.
             return None
         for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
             find = getattr(finder, "find_spec", None)
             spec = find and find(name, path, target)
             if spec:
-                if is_numpy and (spec.origin or "").endswith(".so"):
-                    spec.loader = NumpyLoader(spec.loader)
-                elif hasattr(spec.loader, "exec_module"):
-                    spec.loader = Loader(spec.loader)
                 return spec
         return None
 
@@ -248,6 +365,8 @@ def attempt(module, change):
 def patch(module):
     # type: (ModuleType) -> None
     name = module.__name__
+    if name in sys.modules and hides_standard(name):
+        return
     # The first two only make pools faster, or warn when one is used.
     if name in QUEUE_MODULES and has_fast_queues():
         attempt(module, lambda it: load("_mos_queues").patch(it))
@@ -263,11 +382,9 @@ def patch(module):
 def read_modules_directly():
     # type: () -> None
     """Reads a module with four syscalls instead of nine. A remote process waits for its host in each."""
-    from importlib.machinery import SourceFileLoader
-
     # The program may replace these later.
     get_data, open_file, read, close = (
-        SourceFileLoader.get_data,
+        external.SourceFileLoader.get_data,
         os.open,
         os.read,
         os.close,
@@ -285,12 +402,14 @@ def read_modules_directly():
                 close(fd)
         return get_data(self, path)
 
-    setattr(SourceFileLoader, "get_data", read_file)  # noqa: B010
+    external.SourceFileLoader.get_data = read_file
 
 
 def install(count):
     # type: (int) -> None
     sys.modules["_mos_hook"] = sys.modules[__name__]
+    StandardImports.local = __import__("_thread")._local()
+    find_standard_path()
     sys.meta_path.insert(0, Finder())
     patchers = [load("_mos_kernel")] if "MOS_KERNEL" in os.environ else []
     counts = load("_mos_counts") if count else None

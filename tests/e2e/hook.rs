@@ -48,6 +48,11 @@ fn a_thread_pool_may_take_its_size_from_a_process_pool() {
 }
 
 #[test]
+fn the_hook_neither_imports_nor_hides_the_programs_modules() {
+    run("passes $python $data/neighbours.py");
+}
+
+#[test]
 fn terminate_ends_a_worker_that_ignores_sigterm() {
     run("passes mosrun --workers=3 $python $data/unseen.py survives_sigterm");
 }
