@@ -57,7 +57,7 @@ tracking_pid = 0
 declared_files: "list[ref[Any]]" = []
 # The names of the modules that are not installed, and were imported here.
 own_modules = {"__mp_main__"}
-# By id, the program's own objects that are standard streams, and whether this process has written to each.
+# By id, the program's own objects that are standard streams, and whether this process may have written to each.
 own_streams: "dict[int, bool]" = {}
 
 
@@ -170,7 +170,7 @@ def watch_start(is_exempt: bool) -> None:
         watched_pid = os.getpid()
         paused.clear()
         weak_finalizers.clear()
-        own_streams.update(dict.fromkeys(own_streams, False))
+        own_streams.clear()
         patch_once()
         tell_host(warden.BEGIN_EXEMPT if is_exempt else warden.BEGIN)
 
@@ -240,33 +240,54 @@ def other_standard_streams() -> "list[Any]":
     return streams
 
 
+class WriteLookup:
+    """The `write` of a stream's class. It notes the stream, and returns what the lookup does without it.
+
+    So the stream keeps its attributes, a proxy may change its target, and write() sees its real caller.
+    """
+
+    def __init__(self, cls: "Any") -> None:
+        self.cls, self.own = cls, vars(cls).get("write")
+
+    def __get__(self, stream: object, cls: "Any" = None) -> object:
+        if id(stream) in own_streams:
+            own_streams[id(stream)] = True
+        if self.own is None:  # After an AttributeError, Python tries __getattr__().
+            return super(self.cls, cls if stream is None else stream).write
+        bind = getattr(type(self.own), "__get__", None)
+        return bind(self.own, stream, cls) if bind else self.own
+
+
+def has_lookup(stream: object) -> bool:
+    return isinstance(vars(type(stream)).get("write"), WriteLookup)
+
+
+def watch_stream(stream: "Any") -> None:
+    """A stream that cannot be watched counts as written."""
+    cls = type(stream)
+    writes = [vars(it)["write"] for it in cls.__mro__ if "write" in vars(it)]
+    own_streams[id(stream)] = False
+    with suppress(Exception):
+        if not has_lookup(stream) and not (writes and hasattr(writes[0], "__set__")):
+            type.__setattr__(cls, "write", WriteLookup(cls))
+        stream.write  # noqa: B018
+    own_streams[id(stream)] = not own_streams[id(stream)]
+
+
 def watch_streams() -> None:
     """Call before a task. The flush() of a class of the program may do anything, or nothing."""
-
-    def watch(stream: "Any") -> None:
-        write, own_streams[id(stream)] = stream.write, True
-
-        def write_and_note(*args: object, **kwargs: object) -> object:
-            own_streams[id(stream)] = True
-            return write(*args, **kwargs)
-
-        vars(stream)["write"], own_streams[id(stream)] = write_and_note, False
-
     for stream in sys.stdout, sys.stderr:
         if type(stream) is not io.TextIOWrapper and id(stream) not in own_streams:
-            with suppress(AttributeError, TypeError):
-                watch(stream)
+            watch_stream(stream)
 
 
 def flush_stream(stream: "Any") -> bool:
     """A forked worker flushes sys.stdout and sys.stderr at its exit, and its parent has before the fork."""
-    if stream is None or own_streams.get(id(stream)) is False:
+    if stream is None or own_streams.get(id(stream)) is False and has_lookup(stream):
         return True
     if not isinstance(stream, io.IOBase):
         return False
     stream.flush()
-    if id(stream) in own_streams:
-        own_streams[id(stream)] = False
     return True
 
 

@@ -53,6 +53,11 @@ fn the_hook_neither_imports_nor_hides_the_programs_modules() {
 }
 
 #[test]
+fn the_programs_own_streams_are_unchanged() {
+    run("unseen own_streams");
+}
+
+#[test]
 fn terminate_ends_a_worker_that_ignores_sigterm() {
     run("passes mosrun --workers=3 $python $data/unseen.py survives_sigterm");
 }

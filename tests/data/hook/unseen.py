@@ -2,6 +2,7 @@
 
 import contextlib
 import fcntl
+import io
 import multiprocessing
 import os
 import signal
@@ -103,6 +104,35 @@ def only_own_output():
         assert os.pread(output.fileno(), 99, 0) == b"header\n"
         # Before the fork, and at the worker's exit.
         assert os.pread(log.fileno(), 99, 0) == b"flushed\n" * 2
+
+
+class Proxy:
+    target = None
+
+    def __getattr__(self, name):
+        return getattr(self.target, name)
+
+
+class Tagger(io.StringIO):
+    def write(self, text):
+        return super().write(sys._getframe(1).f_code.co_name + text)
+
+
+def print_through_proxy(text):
+    assert not vars(sys.stdout) and not vars(sys.stderr)
+    sys.stdout.target = io.StringIO()
+    print(text, end="")
+    sys.stderr.write(text)
+    return vars(sys.stdout).pop("target").getvalue(), sys.stderr.getvalue()
+
+
+def own_streams():
+    Proxy.target = io.StringIO()
+    with contextlib.redirect_stdout(Proxy()), contextlib.redirect_stderr(Tagger()):
+        pool = FORK.Pool(1)
+    with pool:
+        first, second = pool.map(print_through_proxy, "ab", 1)
+    assert first == ("a", "print_through_proxya") and second[0] == "b", (first, second)
 
 
 def survives_sigterm():

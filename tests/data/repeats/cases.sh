@@ -50,7 +50,8 @@ hidden_effects() {
 hidden_output() {
     for kind in installed_handler log_records duplicate; do gives WorkerLostError 0 limited_pool $kind; done
     options=--retry-tasks
-    for kind in native_file compressed child thread; do gives WorkerLostError 0 pool $kind; done
+    for kind in native_file compressed child thread used_proxy; do gives WorkerLostError 0 pool $kind; done
+    gives right 1 pool unused_proxy
     gives right 1 spawn_pool opened_by_import; wrote finished
     gives right 1 spawn_pool second_buffer
     [ $(grep -c finished out) = 1 ] || fail "$(cat out)"

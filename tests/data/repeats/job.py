@@ -28,6 +28,11 @@ elif __name__ == "__mp_main__" and KIND == "second_buffer":
     opened = open(1, "w", closefd=False)  # noqa: SIM115
 
 
+class Proxy:
+    def __getattr__(self, name):
+        return getattr(sys.__stderr__, name)
+
+
 def migrate(node):
     os.open("/proc/self/migrate", os.O_WRONLY | os.O_CREAT, node)
 
@@ -40,6 +45,8 @@ def log(text):
 def earlier_task():
     if KIND == "printed":
         print("finished")
+    elif KIND == "used_proxy":
+        print("finished", file=sys.stderr)
     elif KIND == "wrote_before":
         log(0)
     elif KIND == "buffered":
@@ -260,6 +267,8 @@ def main():
     for event in "at_home", "away", "loss":
         os.mkdir(event)
     multiprocessing.util.register_after_fork(main, place_worker)
+    if KIND in ("used_proxy", "unused_proxy"):
+        sys.stderr = Proxy()
     pool, run = make_pool()
     if POOL in ("joblib", "loky") and KIND != "initializer_module":
         for worker in multiprocessing.active_children():
