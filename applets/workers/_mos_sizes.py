@@ -157,6 +157,49 @@ def patch_thread_executor(module: "ModuleType") -> None:
     before(module.ThreadPoolExecutor, "__init__", change)
 
 
+class ThreadLimit(str):
+    """A variable of joblib's workers. joblib renews its pool if one has changed, so it compares as on N CPUs."""
+
+    native: object
+
+    def __eq__(self, other: object) -> bool:
+        return bool(self.native == getattr(other, "native", other))
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return hash(self.native)
+
+    def __reduce__(self) -> "tuple[Any, ...]":
+        return str, (str(self),)
+
+
+def patch_thread_limits(module: "ModuleType") -> None:
+    """joblib divides the CPUs among the compute threads of its workers, but those share one node."""
+    import _thread
+
+    dividing, prepare = _thread._local(), module.LokyBackend._prepare_worker_env
+
+    def cpu_count() -> int:
+        return counts.loky_limit(getattr(dividing, "cpus", len(counts.home_cpus)))
+
+    def prepare_for_node(*args: object, **kwargs: object) -> object:
+        variables = prepare(*args, **kwargs)
+        dividing.cpus = counts.count
+        try:
+            native = prepare(*args, **kwargs)
+        finally:
+            del dividing.cpus
+        for name, value in variables.items():
+            variables[name] = ThreadLimit(value)
+            variables[name].native = native.get(name)
+        return variables
+
+    vars(module)["cpu_count"] = cpu_count
+    module.LokyBackend._prepare_worker_env = prepare_for_node
+
+
 def patch_joblib(module: "ModuleType") -> None:
     threading = module.ThreadingBackend
 
@@ -189,8 +232,9 @@ def patch_joblib(module: "ModuleType") -> None:
     for backend in module.LokyBackend, module.MultiprocessingBackend, threading:
         before(backend, "effective_n_jobs", count)
         before(backend, "configure", configure)
-    # Its remaining use is to divide one node's CPUs among the workers' compute threads.
     vars(module)["cpu_count"] = home_cpus
+    if hasattr(module.LokyBackend, "_prepare_worker_env"):
+        patch_thread_limits(module)
 
 
 def patch_dask(module: "ModuleType") -> None:

@@ -18,10 +18,9 @@ fn run(script: &str) {
                 done
             done
         }
-        nested() {
-            cpu=$($python -c 'import os; print(min(os.sched_getaffinity(0)))')
-            passes taskset -c $cpu mosrun --workers=3 -L -h $python $data/nested.py "$@"
-        }
+        on_one_cpu() { passes taskset -c $($python -c 'import os; print(min(os.sched_getaffinity(0)))') "$@"; }
+        nested() { on_one_cpu mosrun --workers=3 -L -h $python $data/nested.py "$@"; }
+        calls() { with_joblib; for case; do on_one_cpu mosrun --workers=6 -L -h $python $data/calls.py $case; done; }
         replaced() { for case; do passes mosrun --workers=2 -L -h --retry-tasks $python $data/replaced.py $case; done; }
     "#;
     scripts::playground(2, &format!("data={:?}{prelude}{script}", source("hook")));
@@ -75,6 +74,11 @@ fn a_pool_that_can_no_longer_grow_fails_instead_of_hanging() {
 #[test]
 fn late_workers_end_if_the_program_has_killed_the_others() {
     run("nested with_terminated_workers");
+}
+
+#[test]
+fn joblib_renews_or_enlarges_its_pool_as_on_all_cpus() {
+    run("calls renewed");
 }
 
 #[test]
