@@ -86,11 +86,14 @@ class ExecutorAdapter(Adapter):
                 self.size = executor._max_workers
                 supervisor.growth.close()
                 supervisor.growth = growth.of_processes(size)
+            supervisor.forget_exited(len(self.processes))
             try:
-                allowed = None
+                allowed = -1
                 while allowed != supervisor.growth.allowed:
                     allowed = supervisor.growth.allowed
                     start(self.sized(allowed) if allowed < self.size else executor)
+                if self.starts_all(supervisor.method):
+                    supervisor.delay(max(allowed, len(self.processes)))
             finally:
                 supervisor.resume()
 

@@ -223,6 +223,7 @@ def create(pool: Any, init: Callable[[], None]) -> None:
             supervisor = PoolAdapter(pool).supervisor
             try:
                 pool._repopulate_pool()
+                supervisor.delay(len(pool._pool))
             except BaseException:
                 supervisor.finish()
                 raise

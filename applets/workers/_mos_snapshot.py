@@ -10,6 +10,7 @@ from contextlib import suppress
 
 from _mos_adapter import sibling
 from _mos_messages import Kept
+from _mos_warden import hook
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -37,7 +38,11 @@ class Environment:
     def restore(self, own: Collection[str] = ()) -> None:
         """Call in a later worker. Its pool has set the `own` variables for it."""
         sys.path[:], sys.argv[:] = self.path, self.argv
-        os.chdir(self.directory)
+        try:
+            os.chdir(self.directory)
+        except FileNotFoundError:  # The earlier worker would be in a removed directory.
+            os.chdir(hook.standard("tempfile").mkdtemp())
+            os.rmdir(os.getcwd())
         if self.variables is not None:
             kept = {it: os.environ[it] for it in own if it in os.environ}
             os.environ.clear()

@@ -52,7 +52,8 @@ class Supervisor:
         # Its first worker shows the start method, and whether workers can be replaced.
         self.method = ""
         self.policy: Policy | None = None
-        self.environment: Environment | None = None
+        # For each worker that the library would have started by now, what it would have got.
+        self.delayed: deque[Environment] = deque()
         self.broker: Broker | None = None
         # Held by the thread of the last broker.
         self.thread = _thread.allocate_lock()
@@ -94,7 +95,6 @@ class Supervisor:
     def prepare(self, process: Any) -> None:
         pool = self.pool
         self.method = process._start_method or sibling(process, "").get_start_method()
-        self.environment = Environment(self.method)
         # A nested pool is part of a task, which a report would make unrepeatable.
         self.finished_tasks.is_wanted = len(process._identity) == 1
         if hook.repeats_tasks and is_supported(pool):
@@ -138,14 +138,30 @@ class Supervisor:
                 self.broker.add(worker)
 
     def environment_of(self, process: Any, lost: Worker | None, is_first: bool) -> Any:
-        """A late worker is given an earlier one's."""
-        is_due = is_first and self.pool.starts_all(self.method)
-        earlier = lost.environment if lost else self.environment if is_due else None
-        if earlier and self.is_running and self.method in ("spawn", "forkserver"):
+        """A replacement gets the lost worker's, and a delayed worker what was saved for it."""
+        earlier = lost.environment if lost else None
+        if is_first and self.delayed:
+            earlier = self.delayed.popleft()
+        if earlier and self.method in ("spawn", "forkserver"):
             starting.data["mos_environment"] = earlier
-        elif earlier and self.is_running:
+        elif earlier:
             process._mos_environment = earlier
         return earlier or Environment(self.method)
+
+    def delay(self, running: int) -> None:
+        """Call when the library would have all of its workers, but the pool has only this many."""
+        missing = max(self.growth.size - running, 0)
+        while len(self.delayed) > missing:
+            self.delayed.pop()
+        if len(self.delayed) < missing:
+            self.delayed += [Environment(self.method)] * (missing - len(self.delayed))
+
+    def forget_exited(self, remaining: int) -> None:
+        """loky's workers exit when they are idle, and the delayed ones would have done so too."""
+        with self.lock:
+            if remaining + len(self.vacancies) < self.started:
+                self.started = remaining
+                self.delayed.clear()
 
     def connect(self, process: Any, lost: Worker | None) -> Worker | None:
         """Returns None for an ordinary worker, which uses the pool's queues."""

@@ -78,7 +78,12 @@ fn late_workers_end_if_the_program_has_killed_the_others() {
 
 #[test]
 fn joblib_renews_or_enlarges_its_pool_as_on_all_cpus() {
-    run("calls renewed");
+    run("calls renewed after_timeout");
+}
+
+#[test]
+fn a_delayed_worker_gets_the_directory_of_its_pools_start() {
+    run("calls delayed");
 }
 
 #[test]

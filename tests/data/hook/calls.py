@@ -47,6 +47,31 @@ def renewed():
     assert with_joblib(4) == ["b b 1"] * 4
     enter("c")
     assert with_joblib(5) == ["b b 1"] * 4 + ["c c 1"]
+    os.rmdir(TOP + "/a")
+
+
+def after_timeout():
+    enter("a")
+    executor = loky.get_reusable_executor(2, timeout=0.5)
+    assert executor.submit(abs, -1).result() == 1
+    while multiprocessing.active_children():
+        time.sleep(0.02)
+    enter("b")
+    os.rmdir(TOP + "/a")
+    assert loky.get_reusable_executor(4, timeout=0.5) is executor
+    assert with_loky(executor, 4) == ["b b None"] * 4
+
+
+def delayed():
+    """In a worker, a default pool starts with one process."""
+    os.environ["MOS_IN_WORKER"] = "1"
+    enter("a")
+    with loky.ProcessPoolExecutor() as executor:
+        executor.submit(int).result()
+        assert len(multiprocessing.active_children()) == 1
+        enter("b")
+        os.rmdir(TOP + "/a")
+        assert with_loky(executor, 6) == ["removed a None"] * 6
 
 
 if __name__ == "__main__":
