@@ -24,6 +24,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from _mos_snapshot import StartState
     from _mos_supervisor import Supervisor
 
 # Tasks beyond this many bytes in all are kept in files.
@@ -43,7 +44,7 @@ class Worker:
         self.stream, self.events = Stream(self.socket.fileno()), select.EPOLLIN
         self.pid, self.is_exempt = 0, False
         self.task: Kept | None = None
-        self.environment: Any = None
+        self.state: StartState | None = None
         self.idle_losses: int = lost.idle_losses if lost else 0
         self.owes_repeat, self.has_started = bool(lost), False
         # None while it uses the broker.
@@ -140,7 +141,10 @@ class Broker:
         task = self.take_task(worker)
         if is_replaced and task and task.size >= MIN_TASK:
             warden.about_worker(worker.pid, warden.REPEATED)
-            warden.tell_user(f"repeating the task of process {worker.pid}")
+            text = f"repeating the task of process {worker.pid}"
+            if self.pool.recycles and self.supervisor.method == "fork":
+                text += "; its replacement is forked from the program's current state"
+            warden.tell_user(text)
         if is_replaced and task:
             self.repeats.append(task)
         with self.supervisor.lock:

@@ -232,7 +232,7 @@ def check_internals(module: ModuleType, kind: type[ExecutorAdapter]) -> None:
     lock = " _processes_management_lock" if kind is LokyAdapter else ""
     needed = {
         "ProcessPoolExecutor": FIELDS + lock,
-        "_process_worker": "(call_queue result_queue)",
+        "_process_worker": "(call_queue result_queue initializer initargs)",
     }
     if hasattr(module, "_queue_management_worker"):  # Python 3.8
         needed["_queue_management_worker"] = "call_queue result_queue wait"

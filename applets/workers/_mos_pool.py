@@ -224,6 +224,7 @@ def create(pool: Any, init: Callable[[], None]) -> None:
             try:
                 pool._repopulate_pool()
                 supervisor.delay(len(pool._pool))
+                pool._repopulate_pool()  # Their arguments may be unable to wait.
             except BaseException:
                 supervisor.finish()
                 raise

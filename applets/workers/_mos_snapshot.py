@@ -1,4 +1,4 @@
-"""Gives a late worker the arguments and environment of an earlier one, without a template."""
+"""Saves what a worker gets when it starts, for its replacement or for its own delayed start."""
 
 from __future__ import annotations
 
@@ -7,21 +7,20 @@ import pickle
 import stat
 import sys
 from contextlib import suppress
+from weakref import ref
 
-from _mos_adapter import sibling
+from _mos_adapter import import_module, sibling
 from _mos_messages import Kept
 from _mos_warden import hook
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Callable, Collection
     from typing import Any
 
 # Larger arguments are kept in a file.
 MAX_KEPT = 1 << 20
-# A worker gets both ends of the pool's two queues.
-QUEUE_FDS = 4
-# In a late worker, the fds that it has been given.
+# In a worker, the fds that it has been given.
 received: list[Any] = []
 
 
@@ -56,9 +55,9 @@ class Fd(int):
         return received[self].detach()
 
 
-def unpickle(data: bytes, fds: list[Any]) -> Any:
+def unpickle(queues: Any, data: bytes, fds: list[Any], rest: Any) -> tuple[Any, ...]:
     received[:] = fds
-    return pickle.loads(data)
+    return (*queues, *pickle.loads(data), *rest)
 
 
 def identity(fd: int) -> tuple[int, int, int]:
@@ -67,42 +66,85 @@ def identity(fd: int) -> tuple[int, int, int]:
 
 
 class Snapshot:
-    """For a Pool that does not fork. While it pickles the arguments, it stands in for a Popen. It unpickles as them."""
+    """A pickled initializer and its arguments. While they are pickled, it stands in for a Popen."""
 
     DupFd = Fd
 
-    def __init__(self, process: Any, method: str) -> None:
-        self.reduction = sibling(process, ".reduction")
+    def __init__(self, source: Source) -> None:
         self.fds: list[int] = []
-        context = sibling(process, ".context")
-        context.set_spawning_popen(self)
+        source.context.set_spawning_popen(self)
         try:
-            data = self.reduction.ForkingPickler.dumps(process._args)
+            data = source.dumps(source.startup)
         finally:
-            context.set_spawning_popen(None)
-        self.arguments = Kept(data if len(data) > MAX_KEPT else memoryview(bytes(data)))
-        if len(data) > MAX_KEPT:
-            self.arguments.move_to_file()
-            if not self.arguments.file:
-                raise OSError("the disk is full")
-        self.release = self.arguments.close
-        inherited = [1, 2] if method == "spawn" else []
-        self.files = {fd: identity(fd) for fd in self.fds + inherited}
+            source.context.set_spawning_popen(None)
+        self.kept: Kept = source.keep(memoryview(bytes(data)))
+        self.files = {fd: identity(fd) for fd in self.fds}
         # The program may close its copy of a pipe or socket once its workers have theirs.
-        kinds = [self.files[fd][0] for fd in self.fds]
-        self.can_wait = len(kinds) - kinds.count(stat.S_IFREG) <= QUEUE_FDS
+        self.can_wait = all(it[0] == stat.S_IFREG for it in self.files.values())
 
     def duplicate_for_child(self, fd: int) -> int:
         self.fds.append(fd)
         return len(self.fds) - 1
 
-    def __reduce__(self) -> tuple[Any, ...]:
-        fds = [self.reduction.DupFd(it) for it in self.fds]
-        return unpickle, (bytes(self.arguments.load()), fds)
 
-    def start(self, process: Any, start: Any, is_late: bool) -> None:
-        if is_late:
-            if any(identity(fd) != known for fd, known in self.files.items()):
-                raise OSError("the program has replaced an fd that its workers inherit")
-            process._args = self
-        start(process)
+class Arguments:
+    """Unpickles as a worker's arguments, with the initializer and its arguments from a snapshot."""
+
+    def __init__(self, process: Any, snapshot: Snapshot) -> None:
+        self.reduction = sibling(process, ".reduction")
+        self.args, self.snapshot = process._args, snapshot
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        fds = [self.reduction.DupFd(it) for it in self.snapshot.fds]
+        data = self.snapshot.kept.load().obj
+        return unpickle, (self.args[:2], data, fds, self.args[4:])
+
+
+class StartState:
+    """What one worker gets, apart from the memory and fds that a fork copies."""
+
+    def __init__(self, source: Source, environment: Environment) -> None:
+        self.environment = environment
+        is_pickled = source.method != "fork" and source.startup[0] is not None
+        self.snapshot = Snapshot(source) if is_pickled else None
+        self.streams = {}
+        for fd in (1, 2) if source.method == "spawn" else ():
+            with suppress(OSError):
+                self.streams[fd] = identity(fd)
+
+    def check_files(self, with_streams: bool) -> None:
+        files = dict(self.streams if with_streams else {})
+        files.update(self.snapshot.files if self.snapshot else {})
+        if any(identity(fd) != known for fd, known in files.items()):
+            raise OSError("the program has replaced an fd that its workers inherit")
+
+
+class Source:
+    """Pickles the initializer and its arguments as the pool's start method does.
+
+    Pickling may have effects, so it happens once for each worker, and the worker is sent those bytes.
+    """
+
+    def __init__(self, process: Any, method: str) -> None:
+        self.method, self.startup = method, process._args[2:4]
+        self.context = sibling(process, ".context")
+        self.dumps = sibling(process, ".reduction").ForkingPickler.dumps
+        if method.startswith("loky"):
+            base = next(
+                it for it in type(process).__mro__ if it.__name__ == "LokyProcess"
+            )
+            package = base.__module__.rpartition(".")[0]
+            self.dumps = import_module(package + ".reduction").dumps
+        self.last: Callable[[], Kept | None] = lambda: None
+
+    def keep(self, data: memoryview) -> Kept:
+        """Usually all workers get the same bytes, and share one copy."""
+        kept = self.last()
+        if kept and kept.size == len(data) and kept.load().obj == data.obj:
+            return kept
+        kept = Kept(data)
+        if len(data) > MAX_KEPT:
+            kept.move_to_file()
+            kept = kept if kept.file else Kept(data)
+        self.last = ref(kept)
+        return kept

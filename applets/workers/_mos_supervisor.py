@@ -18,7 +18,7 @@ import _mos_warden as warden
 from _mos_adapter import Adapter, has_green_threads, sibling
 from _mos_broker import Broker, Worker
 from _mos_process import hook, starting
-from _mos_snapshot import Environment, Snapshot
+from _mos_snapshot import Arguments, Environment, Source, StartState
 from _mos_tasks import Policy, is_supported
 from _mos_template import Template, TemplateEndedError
 
@@ -53,14 +53,15 @@ class Supervisor:
         self.method = ""
         self.policy: Policy | None = None
         # For each worker that the library would have started by now, what it would have got.
-        self.delayed: deque[Environment] = deque()
+        self.delayed: deque[StartState] = deque()
         self.broker: Broker | None = None
         # Held by the thread of the last broker.
         self.thread = _thread.allocate_lock()
         # How many of its first workers the pool has started. Those after resume() are late.
         self.started, self.is_running = 0, False
-        # Gives a late worker what the first ones have inherited.
-        self.origin: Template | Snapshot | None = None
+        self.source: Source | None = None
+        # Gives a late worker what the first ones have inherited through a fork.
+        self.template: Template | None = None
         # The workers whose replacements would need it, and the lost ones that have none yet.
         self.inheritors: set[Worker] = set()
         self.vacancies: deque[Worker] = deque()
@@ -99,26 +100,26 @@ class Supervisor:
         self.finished_tasks.is_wanted = len(process._identity) == 1
         if hook.repeats_tasks and is_supported(pool):
             self.policy = Policy(pool, self.method)
+        self.source = Source(process, self.method)
         starts_late = self.growth.is_limited() or self.policy and not pool.recycles
-        if starts_late and pool.starts_at_once(self.method):
-            with suppress(Exception):
-                if self.method != "fork":
-                    self.origin = Snapshot(process, self.method)
-                elif not has_green_threads():
-                    self.origin = Template()
-            if not self.origin or not self.origin.can_wait:
+        if starts_late and self.forks_at_once():
+            with suppress(OSError):
+                self.template = None if has_green_threads() else Template()
+            if not self.template:
                 self.growth.allowed = self.growth.size
+
+    def forks_at_once(self) -> bool:
+        return self.method == "fork" and self.pool.starts_at_once(self.method)
 
     def launch(self, process: Any, start: Start, lost: Worker | None) -> None:
         is_first = not lost and self.started < self.growth.allowed
-        inherits = is_first or lost in self.inheritors
-        inherits &= self.pool.starts_at_once(self.method)
+        inherits = (is_first or lost in self.inheritors) and self.forks_at_once()
+        state, template = self.give_state(process, lost, is_first), self.template
         process._mos_policy, process._mos_is_replacement = self.policy, bool(lost)
-        worker, origin = self.connect(process, lost), self.origin
-        environment = self.environment_of(process, lost, is_first)
+        worker = self.connect(process, lost)
         try:
-            if origin and inherits:
-                origin.start(process, start, self.is_running)
+            if template and inherits:
+                template.start(process, start, self.is_running)
             elif inherits and lost:
                 raise OSError("it might inherit other data")
             else:
@@ -131,30 +132,53 @@ class Supervisor:
             if lost and self.vacancies:
                 self.inheritors.discard(self.vacancies.popleft())
             if worker and self.broker:
-                worker.pid, process._mos_worker = process.pid, worker
-                worker.environment = environment
+                worker.pid, worker.state, process._mos_worker = (
+                    process.pid,
+                    state,
+                    worker,
+                )
                 if inherits and not self.pool.recycles:
                     self.inheritors.add(worker)
                 self.broker.add(worker)
 
-    def environment_of(self, process: Any, lost: Worker | None, is_first: bool) -> Any:
-        """A replacement gets the lost worker's, and a delayed worker what was saved for it."""
-        earlier = lost.environment if lost else None
-        if is_first and self.delayed:
-            earlier = self.delayed.popleft()
-        if earlier and self.method in ("spawn", "forkserver"):
-            starting.data["mos_environment"] = earlier
-        elif earlier:
-            process._mos_environment = earlier
-        return earlier or Environment(self.method)
+    def give_state(
+        self, process: Any, lost: Worker | None, is_first: bool
+    ) -> StartState | None:
+        """A replacement gets the lost worker's, and a delayed worker what was saved for it.
+
+        Any other gets the current one, which is saved only if the worker can be replaced.
+        """
+        with self.lock:
+            state = lost.state if lost else None
+            if is_first and self.delayed:
+                state = self.delayed.popleft()
+        if state:
+            pool = self.pool
+            is_recycled = lost and pool.recycles
+            state.check_files(pool.starts_at_once(self.method) and not is_recycled)
+            if self.method in ("spawn", "forkserver"):
+                starting.data["mos_environment"] = state.environment
+            else:
+                process._mos_environment = state.environment
+        elif self.policy and self.source:
+            state = StartState(self.source, Environment(self.method))
+        if state and state.snapshot:
+            process._args = Arguments(process, state.snapshot)
+        return state
 
     def delay(self, running: int) -> None:
         """Call when the library would have all of its workers, but the pool has only this many."""
-        missing = max(self.growth.size - running, 0)
+        missing, environment = max(self.growth.size - running, 0), None
         while len(self.delayed) > missing:
             self.delayed.pop()
-        if len(self.delayed) < missing:
-            self.delayed += [Environment(self.method)] * (missing - len(self.delayed))
+        while len(self.delayed) < missing and self.source and not self.is_closed:
+            environment = environment or Environment(self.method)
+            state = StartState(self.source, environment)
+            self.delayed.append(state)
+            can_wait = not state.snapshot or state.snapshot.can_wait
+            if not can_wait and self.pool.starts_at_once(self.method):
+                self.growth.allowed = self.growth.size
+                return
 
     def forget_exited(self, remaining: int) -> None:
         """loky's workers exit when they are idle, and the delayed ones would have done so too."""
@@ -189,7 +213,7 @@ class Supervisor:
             self.is_running = True
             if self.broker:
                 self.thread = self.broker.start()
-            self.update_origin()
+            self.update_template()
 
     def grow(self, fill: Callable[[], object]) -> None:
         """fill() starts the workers that are allowed by now."""
@@ -214,8 +238,8 @@ class Supervisor:
         # The program may wait for all initializers, or for all to close a pipe.
         if self.pool.has_initializer and not has_backlog:
             has_backlog = not finished
-            if finished and isinstance(self.origin, Template):
-                has_backlog = self.origin.has_more_files(self.pool)
+            if finished and (template := self.template):
+                has_backlog = template.has_more_files(self.pool)
         self.growth.check(finished, has_backlog)
 
     def complete(self, fill: Callable[[], object]) -> None:
@@ -230,20 +254,21 @@ class Supervisor:
     def expects_workers(self) -> bool:
         return self.is_starting or bool(self.vacancies)
 
-    def update_origin(self) -> None:
+    def update_template(self) -> None:
         is_needed = self.inheritors or self.started < self.growth.size
-        if self.origin and self.is_running and (self.is_closed or not is_needed):
-            origin, self.origin = self.origin, None
-            origin.release()
-        elif isinstance(self.origin, Template) and self.started >= self.growth.size:
-            self.origin.watch([it.pid for it in self.inheritors])
+        if self.template and self.is_running and (self.is_closed or not is_needed):
+            template, self.template = self.template, None
+            template.release()
+        elif self.template and self.started >= self.growth.size:
+            self.template.watch([it.pid for it in self.inheritors])
 
     def on_ready(self) -> None:
         """A worker has run its startup code. The program may know when the last has closed a file."""
         with self.lock:
-            origin, is_last = self.origin, all(it.has_started for it in self.inheritors)
-        if is_last and self.pool.has_initializer and isinstance(origin, Template):
-            origin.ask("close_unused_files")
+            template = self.template
+            is_last = all(it.has_started for it in self.inheritors)
+        if is_last and self.pool.has_initializer and template:
+            template.ask("close_unused_files")
 
     def on_exit(self, worker: Worker) -> bool:
         """The broker has read its last message. Returns whether it is to be replaced."""
@@ -271,8 +296,9 @@ class Supervisor:
     def on_release(self, worker: Worker) -> None:
         """The worker has ended, or uses the pool's queues from now on."""
         with self.lock:
+            worker.state = None
             self.inheritors.discard(worker)
-            self.update_origin()
+            self.update_template()
 
     def is_replaced(self, process: Any) -> bool | None:
         """For a worker that has exited. Returns None if the broker has yet to read its last message.
@@ -324,8 +350,9 @@ class Supervisor:
         with self.lock:
             self.is_closed = self.is_running = True
             self.vacancies.clear()
+            self.delayed.clear()
             self.growth.close()
-            self.update_origin()
+            self.update_template()
 
     def finish(self) -> None:
         """Call when the workers have ended. Afterwards the pool has no thread or fd of the hook."""

@@ -98,8 +98,6 @@ class Popen:
 class Template:
     """The program's side."""
 
-    can_wait = True
-
     def __init__(self) -> None:
         self.lock = RLock()
         self.is_forked = self.has_replied = False

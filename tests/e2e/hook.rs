@@ -97,6 +97,11 @@ fn a_replacement_inherits_what_the_first_worker_did() {
 }
 
 #[test]
+fn a_replacement_gets_the_initargs_of_the_lost_worker() {
+    run("replaced same_initargs");
+}
+
+#[test]
 fn an_executor_reports_a_loss_after_the_last_result() {
     run("replaced loss_after_last_result");
 }

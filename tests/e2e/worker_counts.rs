@@ -53,6 +53,11 @@ fn python_pools_in_a_worker_run_all_initializers() {
 }
 
 #[test]
+fn python_pools_pickle_their_initargs_once_for_each_worker() {
+    grow("", "pickled_once");
+}
+
+#[test]
 fn python_pools_reach_their_explicit_size_but_not_all_at_once() {
     grow("", "explicit_sizes");
 }

@@ -14,7 +14,7 @@ N = os.cpu_count()
 NODE = len(os.environ["MOS_HOME_CPUS"].split(","))
 FORK = multiprocessing.get_context("fork")
 BLOCKED_AT_IMPORT = signal.pthread_sigmask(signal.SIG_BLOCK, [])
-barrier = None
+barrier = shard = None
 
 
 def started():
@@ -105,6 +105,41 @@ def default_sizes():
         outer.submit(late_executor).result()
         for method in multiprocessing.get_all_start_methods():
             outer.submit(late_workers, method).result()
+
+
+class Shards:
+    count = 0
+
+    def __reduce__(self):
+        self.count += 1
+        return int, (self.count - 1,)
+
+
+def set_shard(value, *barriers):
+    global shard
+    shard = value
+    set_barrier(*barriers)
+
+
+def meet_with_shard(_):
+    barrier.wait()
+    return shard
+
+
+def sharded_pool():
+    context, shards = multiprocessing.get_context("forkserver"), Shards()
+    with context.Pool(None, set_shard, [shards, context.Barrier(N)]) as pool:
+        at_first = started()
+        assert shards.count == N
+        assert sorted(pool.map(meet_with_shard, range(N))) == [*range(N)]
+    assert shards.count == N
+    return at_first
+
+
+def pickled_once():
+    with ProcessPoolExecutor(1, FORK) as outer:
+        assert outer.submit(sharded_pool).result() == NODE
+    assert sharded_pool() == N
 
 
 def report_and_close(fd):

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
+from functools import partial
 
 FORK, SPAWN = map(multiprocessing.get_context, ["fork", "spawn"])
 settings = None
@@ -76,6 +77,13 @@ def with_loky():
         os.environ["PHASE"] = "after"
         assert after_loss(executor.submit(phase).result) == "before"
         assert executor.submit(os.getenv, "OWN").result() == "own"
+    check_initargs(
+        partial(
+            loky.ProcessPoolExecutor,
+            1,
+            context=loky.backend.get_context("loky_init_main"),
+        )
+    )
 
 
 def keep(value):
@@ -96,6 +104,38 @@ def first_state():
             value["phase"] = os.environ["PHASE"] = "after"
             result = after_loss(pool.apply_async(state).get)
         assert result == ("before", "before", os.getcwd()), (method, result)
+
+
+class Shards:
+    """Unpickles as the number of times that it had been pickled."""
+
+    count = 0
+
+    def __reduce__(self):
+        self.count += 1
+        return int, (self.count - 1,)
+
+
+def given():
+    lose_once()
+    return settings
+
+
+def check_initargs(make):
+    value = {"phase": "before", "shard": Shards()}
+    with make(initializer=keep, initargs=[value]) as pool:
+        call = getattr(pool, "submit", None) or pool.apply_async
+        results = [call(it) for it in (int, given)]
+        value["phase"] = "after"
+        result = after_loss(getattr(results[1], "result", None) or results[1].get)
+    assert result == {"phase": "before", "shard": 0}, result
+    assert value["shard"].count == 1
+
+
+def same_initargs():
+    for context in SPAWN, multiprocessing.get_context("forkserver"):
+        check_initargs(partial(ProcessPoolExecutor, 1, context))
+    check_initargs(partial(SPAWN.Pool, 1, maxtasksperchild=9))
 
 
 def write(fd):
