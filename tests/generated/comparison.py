@@ -30,6 +30,14 @@ def lost_names(outcome):
     return re.findall(r"mosrun: process \d+ \((.*?)\) was lost", text)
 
 
+def forbidden_notices(program, outcome):
+    return [
+        f"forbidden: {line}"
+        for line in outcome.outputs["stderr"]
+        if any(it in line for it in program.forbidden_notices)
+    ]
+
+
 def lasting_damage(program, native, other):
     """Returns the differences that not even a reported loss excuses."""
     names = [f"file {it}" for it in program.required_files(lost_names(other))]

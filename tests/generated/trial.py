@@ -7,12 +7,13 @@ import comparison
 # The native runs that must agree before a difference is blamed on mos.
 NATIVE_RUNS = 3
 HANG, DIFFERENCE, GENERATOR = "hangs", "differs", "is a fault of the generator"
+NOTICE = "has a forbidden notice"
 TAIL_LINES = 12
 
 
 @dataclass
 class Verdict:
-    # None, HANG, DIFFERENCE or GENERATOR.
+    # None, HANG, DIFFERENCE, NOTICE or GENERATOR.
     fault: "str | None" = None
     details: list = field(default_factory=list)
     was_remote: bool = False
@@ -67,6 +68,10 @@ def judge(cluster, program, timeout, native_runs=NATIVE_RUNS):
         verdict.fault, verdict.details = DIFFERENCE, found + describe(outcome)
     else:
         verdict.details = [it for it in outcome.outputs["stderr"] if "mosrun: " in it]
+    if not verdict.fault and (
+        notices := comparison.forbidden_notices(program, outcome)
+    ):
+        verdict.fault, verdict.details = NOTICE, notices
     if not verdict.fault:
         return verdict
     verdict.details.insert(0, f"{'a' if outcome.has_loss else 'no'} server was lost")
