@@ -15,6 +15,7 @@ from threading import RLock, current_thread
 import _mos_growth as growth
 from _mos_adapter import Adapter, require, require_common
 from _mos_counts import DefaultSize
+from _mos_losses import Loss
 from _mos_queues import View
 from _mos_supervisor import EXIT_SECONDS, Supervisor, WorkerLostError, kill_all
 
@@ -34,13 +35,15 @@ class ExecutorAdapter(Adapter):
     recycles = False
 
     def __init__(self, executor: Any, cls: type, adjust: Callable[[Any], None]) -> None:
-        executor._mos_unreported = []
+        executor._mos_loss = self.loss = Loss()
         # The executor forgets its workers and queues when it is shut down.
         self.state, self.cls, self.adjust = dict(vars(executor)), cls, adjust
         self.tasks, self.results = executor._call_queue, executor._result_queue
         self.processes, self.pending = executor._processes, executor._pending_work_items
         self.has_initializer = executor._initializer is not None
         self.recycles |= bool(self.state.get("_max_tasks_per_child"))
+        # loky forgets its workers as it joins them.
+        self.last_workers: list[Any] = []
         # Held while it starts workers.
         self.starting = RLock()
         self.supervisor, self.finished = Supervisor(self, take_size(executor)), 0
@@ -156,6 +159,7 @@ class ExecutorAdapter(Adapter):
 
     def complete(self) -> None:
         supervisor, workers = self.supervisor, self.workers()
+        self.last_workers = workers
         is_intact = workers and all(it.exitcode is None for it in workers)
         is_short = supervisor.growth.is_limited() and self.starts_all(supervisor.method)
         if is_intact and is_short:
@@ -188,9 +192,13 @@ class ExecutorAdapter(Adapter):
         supervisor, reader = self.supervisor, self.results._reader
         with suppress(WorkerLostError):
             supervisor.check_workers()
+            for it in self.last_workers:
+                if it.exitcode is not None:
+                    supervisor.is_replaced(it)
+        self.last_workers = []
         supervisor.finish()
         if supervisor.error and not self.has_failed_tasks:
-            self.state["_mos_unreported"].append(supervisor.error)
+            self.loss.record(supervisor.error)
         del reader._mos_adapter, reader._recv, self.tasks.close, self.supervisor
 
 
@@ -271,7 +279,7 @@ def patch_manager(module: Any) -> None:
     cls.join_executor_internals = complete_and_join
 
 
-def report_losses(module: Any) -> None:
+def report_losses(module: Any, kind: type[ExecutorAdapter]) -> None:
     """A worker that is lost after its last result may have held output, and no future says so."""
     cls = module.ProcessPoolExecutor
     submit, shutdown = cls.submit, cls.shutdown
@@ -281,16 +289,21 @@ def report_losses(module: Any) -> None:
         try:
             return submit(self, *args, **kwargs)
         except module.BrokenProcessPool:
-            self._mos_unreported = []
+            vars(self).get("_mos_loss", Loss()).on_raised()
             raise
 
     @functools.wraps(shutdown)
     def shutdown_and_report(self: Any, *args: object, **kwargs: object) -> None:
         shutdown(self, *args, **kwargs)
-        for error in vars(self).pop("_mos_unreported", ()):
-            raise module.BrokenProcessPool(*error.args)
+        loss = vars(self).get("_mos_loss")
+        if loss and loss.error and not loss.is_known:
+            loss.on_raised()
+            raise module.BrokenProcessPool(*loss.error.args)
 
-    cls.submit, cls.shutdown = submit_and_report, shutdown_and_report
+    cls.submit = submit_and_report
+    # joblib shuts a broken executor down in order to start another. Its loss is reported at the exit.
+    if kind is not LokyAdapter:
+        cls.shutdown = shutdown_and_report
 
 
 def install(module: Any) -> None:
@@ -319,11 +332,11 @@ def install(module: Any) -> None:
         return start_allowed
 
     patch_manager(module)
+    report_losses(module, kind)
     for name in {"_adjust_process_count", "_launch_processes"} & vars(cls).keys():
         setattr(cls, name, with_adapter(getattr(cls, name)))
     if kind is LokyAdapter:
         module.wait = wait_with_adapter
     else:
-        report_losses(module)
         connection = View(module.mp.connection, wait=wait_with_adapter)
         module.mp = View(module.mp, connection=connection)

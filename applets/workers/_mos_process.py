@@ -78,7 +78,10 @@ def patch_process(cls: "Any") -> None:
         try:
             if vars(self).get("_mos_channel"):
                 self._target = __import__("_mos_tasks").runner(self)
-            return bootstrap(self, *args, **kwargs)
+            status = bootstrap(self, *args, **kwargs)
+            # A forked process runs no exit handlers of C.
+            losses = sys.modules.get("_mos_losses")
+            return status or (losses.report() if losses else status)
         finally:
             if role:
                 hook.announce(hook.FINISHED)

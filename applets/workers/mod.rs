@@ -200,6 +200,7 @@ pub fn export_python_hook() -> io::Result<()> {
         "_mos_executor.py",
         "_mos_growth.py",
         "_mos_kernel.py",
+        "_mos_losses.py",
         "_mos_messages.py",
         "_mos_pool.py",
         "_mos_process.py",

@@ -107,6 +107,23 @@ fn an_executor_reports_a_loss_after_the_last_result() {
 }
 
 #[test]
+fn a_loss_fails_a_program_that_leaves_its_executor_open() {
+    run(r#"
+        fails() {
+            timeout 120 mosrun --workers=2 -L -h --no-survive $python $data/replaced.py $1 >out 2>said
+            [ $? = 1 ] && grep -q 'output may be missing' said || fail "$1: $(cat out said)"
+        }
+        for case in unclosed closed_by_exit_handler; do
+            fails $case
+            [ "$(echo $(cat out unflushed))" = "ok kept" ] || fail "$case: $(cat out unflushed)"
+        done
+        # Earlier versions do not shut a forked child's executor down.
+        $python -c 'import sys; sys.exit(sys.version_info < (3, 9))' && fails unclosed_in_child
+        with_joblib; fails unclosed_loky
+    "#);
+}
+
+#[test]
 fn an_executor_ends_after_a_loss_although_large_tasks_wait() {
     run("[ -x /usr/bin/python3 ] && python=/usr/bin/python3; replaced loss_before_large_tasks");
 }

@@ -1,5 +1,6 @@
 """replaced.py CASE loses the only worker of a pool on node 2, under mosrun --retry-tasks."""
 
+import atexit
 import multiprocessing
 import os
 import signal
@@ -116,14 +117,19 @@ class Shards:
         return int, (self.count - 1,)
 
 
+def keep_in_process(value):
+    """loky gives each function its own copy of the globals."""
+    multiprocessing.current_process().settings = value
+
+
 def given():
     lose_once()
-    return settings
+    return multiprocessing.current_process().settings
 
 
 def check_initargs(make):
     value = {"phase": "before", "shard": Shards()}
-    with make(initializer=keep, initargs=[value]) as pool:
+    with make(initializer=keep_in_process, initargs=[value]) as pool:
         call = getattr(pool, "submit", None) or pool.apply_async
         results = [call(it) for it in (int, given)]
         value["phase"] = "after"
@@ -187,6 +193,37 @@ def loss_after_last_result():
             assert "mos lost process" in str(error)
         else:
             raise AssertionError("its output is missing")
+
+
+def leave_open(make):
+    global settings
+    executor = make()
+    executor.submit(hold_output).result()
+    kill_guest()
+    settings = executor, open("unflushed", "w")  # noqa: SIM115
+    print("kept", file=settings[1])
+    return executor
+
+
+def unclosed():
+    leave_open(partial(ProcessPoolExecutor, 1, SPAWN))
+
+
+def closed_by_exit_handler():
+    atexit.register(leave_open(partial(ProcessPoolExecutor, 1, SPAWN)).shutdown)
+
+
+def unclosed_in_child():
+    child = FORK.Process(target=unclosed)
+    child.start()
+    child.join()
+    sys.exit(child.exitcode)
+
+
+def unclosed_loky():
+    from joblib.externals import loky
+
+    leave_open(partial(loky.ProcessPoolExecutor, 1, context=SPAWN))
 
 
 def loss_before_large_tasks():
