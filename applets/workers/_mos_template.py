@@ -3,7 +3,7 @@
 A worker inherits globals, fds, the environment and the working directory, all of which the program may
 change once it has its pool. A template is a copy of the first worker from before it has run anything.
 It is an orphan, so that the program does not see it. It starts the late workers as its own children,
-reports their exit codes, and closes each file that the workers have closed.
+reports their exit codes and CPU time, and closes each file that the workers have closed.
 """
 
 from __future__ import annotations
@@ -14,11 +14,13 @@ import marshal
 import os
 import select
 import signal
+import sys
 from _thread import RLock
 from array import array
 from contextlib import suppress
 from time import monotonic
 
+import _mos_warden as warden
 from _mos_adapter import Adapter, sibling
 from _mos_messages import Socket, socket_pair
 from _mos_process import hook
@@ -35,6 +37,7 @@ MAX_MESSAGE = 1 << 16
 CHECK_SECONDS, CHECK_PAUSE = 0.2, 50
 # The workers of a pool differ only in these.
 OWN_ATTRIBUTES = "_identity", "_mos_is_replacement", "_name"
+PACKAGES = "multiprocessing", "multiprocess"
 
 
 class TemplateEndedError(OSError):
@@ -70,15 +73,26 @@ class Popen:
         self.template, self.pid, self.status = template, pid, status
         self.sentinel, self.close = status.fileno(), status.close
         self.returncode: int | None = None
+        self.lock = RLock()
 
     def wait(self, timeout: float | None = None) -> int | None:
         if self.returncode is None:
             poller = select.poll()
             poller.register(self.sentinel, select.POLLIN)
             if poller.poll(timeout and max(timeout, 0) * 1000):
-                code = self.status.recv(MAX_MESSAGE, _socket.MSG_PEEK)
-                self.returncode = marshal.loads(code) if code else UNKNOWN_EXIT
+                self.reap()
         return self.returncode
+
+    def reap(self) -> None:
+        """Several threads may wait for it."""
+        with self.lock:
+            if self.returncode is None:
+                message = self.status.recv(MAX_MESSAGE, _socket.MSG_PEEK)
+                code, user, system = (
+                    marshal.loads(message) if message else (UNKNOWN_EXIT, 0, 0)
+                )
+                warden.add_child_time(user, system)
+                self.returncode = code
 
     def poll(self) -> int | None:
         return self.wait(0)
@@ -214,16 +228,19 @@ class Server:
                 send(self.socket, reply)
 
     def reap(self) -> None:
-        flags = os.WEXITED | os.WNOHANG
-        while self.workers and (info := os.waitid(os.P_ALL, 0, flags)):
-            sign = 1 if info.si_code == os.CLD_EXITED else -1
+        while self.workers:
+            with hook.StandardImports(("resource",)):  # wait4() imports it.
+                pid, status, usage = os.wait4(-1, os.WNOHANG)
+            if not pid:
+                return
+            code = -os.WTERMSIG(status) or os.WEXITSTATUS(status)
             with suppress(KeyError, OSError):
-                send(self.workers.pop(info.si_pid), sign * info.si_status)
+                send(self.workers.pop(pid), (code, usage.ru_utime, usage.ru_stime))
 
     def start(self, attributes: dict[str, object]) -> int | str:
         status, channels = Socket(self.received[0]), self.received[1:]
         try:
-            pid = os.fork()
+            pid = fork_with_handlers()
         except OSError as error:
             return str(error)
         if pid:
@@ -281,12 +298,25 @@ class Server:
         self.is_released, self.watched = True, []
 
 
+def fork_with_handlers() -> int:
+    """After a plain os.fork(), newer Pythons drop the resource tracker, which a worker must keep."""
+    trackers = [sys.modules.get(it + ".resource_tracker") for it in PACKAGES]
+    intents = [it._fork_intent for it in trackers if it and hasattr(it, "_fork_intent")]
+    for it in intents:
+        it.preserve_fd = True
+    try:
+        return os.fork()
+    finally:
+        for it in intents:
+            it.preserve_fd = False
+
+
 def fork() -> int:
     """If it is safe, this bypasses the handlers of os.register_at_fork(), which have just run."""
     if len(os.listdir("/proc/self/task")) == 1:
         with suppress(AttributeError, ImportError, OSError):
             return int(hook.standard("ctypes").PyDLL(None).fork())
-    return os.fork()
+    return fork_with_handlers()
 
 
 def become_template(socket: Socket, process: Any, parent_sentinel: Any) -> None:

@@ -10,6 +10,7 @@ OWN_REQUEST = 0x6D6F7321
 NEW_WORKER = 0x100000
 FINISHED_PATH = "/proc/self/mosfinished"
 LOST_PATH = "/proc/self/moslost"
+CHILD_TIME_PATH = "/proc/self/moschildtime"
 ADMIT_PATH = "/proc/self/mosadmit"
 STALLED_SHIFT = 8
 WORKER_PATH = "/proc/self/mosworker"
@@ -19,6 +20,7 @@ EXEMPT, REVOKE, WATCH, REPEATED, ASK, NEW, FLUSHES = range(7)
 # End of generated code.
 SYS_OPEN = 2
 MAX_COUNT = 63
+MAX_MILLISECONDS = (1 << 30) - 1
 # The share of the job with which a thread pool asks for admission.
 THREADS = 255
 # The fd and the steps of src/guest/recovery/tasks.rs.
@@ -62,6 +64,13 @@ def about_worker(pid: int, request: int = ASK, count: int = 0) -> bool:
 
 def was_lost(pid: int) -> bool:
     return ask(LOST_PATH, pid) == EOWNERDEAD
+
+
+def add_child_time(user: float, system: float) -> None:
+    """Counts these seconds as if this process had reaped a child that used them."""
+    for is_system, seconds in enumerate((user, system)):
+        for left in range(round(seconds * 1000), 0, -MAX_MILLISECONDS):
+            ask(CHILD_TIME_PATH, min(left, MAX_MILLISECONDS) << 1 | is_system)
 
 
 def admit(percent: int, stalled: float) -> bool:

@@ -58,6 +58,11 @@ fn python_pools_pickle_their_initargs_once_for_each_worker() {
 }
 
 #[test]
+fn python_workers_that_start_late_share_the_tracker_and_count_as_children() {
+    grow("", "like_children");
+}
+
+#[test]
 fn python_pools_reach_their_explicit_size_but_not_all_at_once() {
     grow("", "explicit_sizes");
 }

@@ -154,4 +154,6 @@ requests! {
     "mosworker", 0, PLAIN => Worker(op: WorkerOp = bits(0, 3), pid: Pid = bits(3, 22), count: u64 = bits(25, 39)) -> ();
     /// `EOWNERDEAD` if the process was lost, and otherwise `ENOENT`.
     "moslost", 0, PLAIN => WasLost(pid: Pid = ARG) -> ();
+    /// Adds the CPU time of a worker that a template has reaped to that of the caller's children.
+    "moschildtime", 0, PLAIN => AddChildTime(is_system: bool = bits(0, 1), ms: u32 = bits(1, 31)) -> ();
 }

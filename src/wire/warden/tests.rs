@@ -107,6 +107,7 @@ fn requests_of_the_hook_keep_their_encoding() {
         ("mosadmit", 0x1000_00ff, AdmitPool(255, 1 << 20)),
         ("mosworker", 0x7e00_004e, Worker(WorkerOp::Flushes, PID, 63)),
         ("moslost", 9, WasLost(PID)),
+        ("moschildtime", 7, AddChildTime(true, 3)),
     ] {
         assert_eq!(decode(name, value), Some(request));
     }
@@ -155,6 +156,7 @@ fn the_hook_has_the_constants_of_the_table() {
         format!("NEW_WORKER = {:#X}\n", Report::NEW_WORKER.0),
         path("FINISHED", TasksFinished(0)),
         path("LOST", WasLost(PID)),
+        path("CHILD_TIME", AddChildTime(false, 0)),
         path("ADMIT", AdmitPool(0, 0)),
         shift("STALLED", AdmitPool(0, 1)),
         path("WORKER", Worker(WorkerOp::Ask, PID, 0)),

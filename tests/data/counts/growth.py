@@ -4,11 +4,15 @@ import multiprocessing
 import multiprocessing.pool
 import os
 import queue
+import resource
 import signal
 import socket
 import sys
 import threading
+import time
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from multiprocessing import resource_tracker
+from multiprocessing.shared_memory import SharedMemory
 
 N = os.cpu_count()
 NODE = len(os.environ["MOS_HOME_CPUS"].split(","))
@@ -140,6 +144,39 @@ def pickled_once():
     with ProcessPoolExecutor(1, FORK) as outer:
         assert outer.submit(sharded_pool).result() == NODE
     assert sharded_pool() == N
+
+
+def compute_in(name):
+    """Returns the inode of its pipe to the resource tracker."""
+    barrier.wait()
+    while time.process_time() < 0.1:
+        pass
+    SharedMemory(name).close()
+    return os.fstat(resource_tracker.getfd()).st_ino
+
+
+def accounted_pool():
+    memory = SharedMemory(create=True, size=1)
+    set_barrier(FORK.Barrier(N))
+    with FORK.Pool() as pool:
+        assert started() == NODE
+        trackers = set(pool.map(compute_in, [memory.name] * N, 1))
+        pool.close()
+        pool.join()
+    assert trackers == {os.fstat(resource_tracker.getfd()).st_ino}
+    memory.unlink()
+    return children_time()
+
+
+def children_time():
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return min(usage.ru_utime + usage.ru_stime, sum(os.times()[2:4]))
+
+
+def like_children():
+    with ProcessPoolExecutor(1, FORK) as outer:
+        inner = outer.submit(accounted_pool).result()
+    assert 0.09 * N < inner <= children_time(), (inner, children_time())
 
 
 def report_and_close(fd):

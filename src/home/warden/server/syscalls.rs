@@ -18,6 +18,7 @@ use crate::sys::seccomp::{Notification, Response};
 use crate::sys::{abi, mem, optional, procfs, stub, tracked, unix};
 use crate::syscall::{GROWING, strict, table};
 use crate::wire::control::{After, Target};
+use crate::wire::system_time::Account;
 use crate::wire::warden::{self, Request, WorkerOp};
 
 /// Longer paths do not belong to the program interface.
@@ -221,6 +222,14 @@ impl Warden {
                 let response = self.pools.on_worker_request(op, worker, count);
                 self.summarize(|it| it.repeated_tasks += u64::from(op == WorkerOp::Repeated));
                 response
+            }
+            Some(Request::AddChildTime(is_system, ms)) => {
+                let ns = u64::from(ms) * 1_000_000;
+                self.accounting().add_children(pid, ns);
+                if is_system {
+                    self.accounting().system_time(pid, Account::Children, ns);
+                }
+                Response::Error(libc::EEXIST)
             }
             Some(Request::WasLost(other)) => match self.losses.contains(other) {
                 true => Response::Error(libc::EOWNERDEAD),
