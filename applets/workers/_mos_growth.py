@@ -1,6 +1,6 @@
 """Decides when a pool starts more of its workers, so that nested pools do not multiply the job's size.
 
-The warden has the rule, which is the same for processes and threads (src/home/warden/pools/admission.rs).
+The warden has the rule (src/home/warden/pools/admission.rs). A thread pool that is asleep does not wait for it.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from time import monotonic
 
 import _mos_counts as counts
 import _mos_warden as warden
+from _mos_stalls import Sleep
 
 # A pool with an explicit size up to this starts all its workers.
 SMALL_POOL = 4
@@ -85,23 +86,37 @@ class ThreadGrowth(Growth):
     def __init__(self, size: counts.DefaultThreads) -> None:
         super().__init__(size, min(size.threads, size))
         self.native = max(min(size.native, size), self.allowed)
-        self.busy_step, self.max_kb = 1, 0
+        # The threads that the warden's rule allows. Only that rule can exceed the native size.
+        self.granted = self.allowed
+        self.busy_step, self.max_kb, self.sleep = 1, 0, Sleep()
+
+    def check(self, finished: int, has_backlog: bool) -> None:
+        if self.timeout is None or finished != self.finished:
+            self.sleep.reset()
+        super().check(finished, has_backlog)
+        if self.timeout is None or self.allowed >= self.native:
+            return
+        if self.sleep.is_asleep(self.allowed):
+            self.allowed = self.native
+        else:
+            self.timeout = min(self.timeout, self.sleep.time_left())
 
     def ask(self, stalled: float) -> None:
-        if self.native <= self.allowed and stalled < OVERSIZE_SECONDS:
+        if self.native <= self.granted and stalled < OVERSIZE_SECONDS:
             return
         if not warden.admit(warden.THREADS, stalled):
             return
         self.stalled_since = monotonic()
         if stalled < BUSY_SECONDS:
-            self.allowed = self.native if self.allowed < self.native else self.size
-            return
-        resource = warden.hook.standard("resource")
-        peak_kb = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-        self.max_kb = self.max_kb or peak_kb + MAX_BUSY_GROWTH_KB
-        if peak_kb <= self.max_kb:
-            self.allowed = min(self.allowed + self.busy_step, self.size)
-            self.busy_step *= BUSY_FACTOR
+            self.granted = self.native if self.granted < self.native else self.size
+        else:
+            resource = warden.hook.standard("resource")
+            peak_kb = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+            self.max_kb = self.max_kb or peak_kb + MAX_BUSY_GROWTH_KB
+            if peak_kb <= self.max_kb:
+                self.granted = min(self.granted + self.busy_step, self.size)
+                self.busy_step *= BUSY_FACTOR
+        self.allowed = max(self.allowed, self.granted)
 
 
 os.register_at_fork(after_in_child=admitted.clear)

@@ -70,7 +70,7 @@ class Watcher:
 
     def watch(self, executor: Any, stop: Any) -> None:
         growth, threads = self.growth, executor._threads
-        while not stop.acquire(True, growth.timeout or 0.1):
+        while not stop.acquire(True, 0.1 if growth.timeout is None else growth.timeout):
             growth.check(self.finished, self.has_backlog())
             executor._max_workers = max(executor._max_workers, growth.allowed)
             with threads.lock:

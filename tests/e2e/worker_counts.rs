@@ -79,6 +79,16 @@ fn python_threads_of_a_default_pool_may_wait_for_each_other() {
 }
 
 #[test]
+fn python_threads_that_sleep_meet_at_once_and_working_ones_stay_few() {
+    run(r#"
+        [ $node -le 26 ] || skip "a node with at most 26 CPUs"
+        for case in beside_busy_work working_threads; do
+            gives ok mosrun --workers=$((node + 6)) $python $data/growth.py $case
+        done
+    "#);
+}
+
+#[test]
 fn python_waits_for_the_late_threads_of_a_pool() {
     run("gives ok mosrun --workers=$((node + 6)) $python $data/growth.py threads_at_exit");
 }

@@ -7,12 +7,15 @@ import queue
 import resource
 import signal
 import socket
+import subprocess
 import sys
 import threading
 import time
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from contextlib import contextmanager
 from multiprocessing import resource_tracker
 from multiprocessing.shared_memory import SharedMemory
+from unittest import mock
 
 N = os.cpu_count()
 NODE = len(os.environ["MOS_HOME_CPUS"].split(","))
@@ -34,6 +37,66 @@ def threads():
         assert sum(it.result() for it in sums) == 4950
     with multiprocessing.pool.ThreadPool() as pool:
         assert sorted(pool.map(threading.Barrier(N).wait, [None] * N)) == [*range(N)]
+
+
+def refuse_all(*_):
+    return False
+
+
+@contextmanager
+def without_warden():
+    """Its rule needs three seconds. Only the hook's own rule is left to start threads."""
+    with mock.patch.object(sys.modules["_mos_growth"].warden, "admit", refuse_all):
+        yield
+
+
+def meet_in_threads(wait=lambda it: it.result()):
+    meeting = threading.Barrier(N, timeout=100)
+    with ThreadPoolExecutor() as pool:
+        futures = [pool.submit(meeting.wait) for _ in range(N)]
+        wait(futures[-1])
+    assert {it.result() for it in futures} == {*range(N)}
+    with multiprocessing.pool.ThreadPool() as pool:
+        assert {*pool.map(meeting.wait, [None] * N)} == {*range(N)}
+
+
+def spin_until(future):
+    while not future.done():
+        pass
+
+
+def beside_busy_work():
+    ThreadPoolExecutor().shutdown()
+    child = subprocess.Popen(["sh", "-c", "while :; do :; done"])
+    try:
+        with without_warden():
+            meet_in_threads()
+    finally:
+        child.kill()
+        child.wait()
+    with without_warden():
+        meet_in_threads(spin_until)
+
+
+def compute_for(seconds):
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
+        pass
+    return threading.get_ident()
+
+
+def run_command(seconds):
+    subprocess.run(["sleep", str(seconds)], check=True)
+    return threading.get_ident()
+
+
+def working_threads():
+    """A pool does not grow while its threads compute, or wait for their commands."""
+    for task in compute_for, run_command:
+        with ThreadPoolExecutor() as pool, without_warden():
+            size = pool._max_workers
+            futures = [pool.submit(task, 1.2 * (it < size)) for it in range(N)]
+            assert len({it.result() for it in futures}) <= size == pool._max_workers
 
 
 def threads_at_exit():
