@@ -34,6 +34,8 @@ class Adapter:
     has_initializer: bool
     # It replaces workers by itself, so that tasks cannot rely on their state.
     recycles: bool
+    # Any worker may exit when it is idle, whatever the program has asked for.
+    has_transient_workers = False
 
     def workers(self) -> list[Any]:
         raise NotImplementedError

@@ -82,10 +82,9 @@ class Broker:
         self.wants_task = self.is_blocked = False
 
     def add(self, worker: Worker) -> None:
-        policy = self.policy
-        worker.is_exempt = policy.starts_exempt or not policy.has_startup_code
-        role = warden.EXEMPT if policy.starts_exempt else warden.NEW
-        warden.about_worker(worker.pid, role if worker.is_exempt else warden.REVOKE)
+        worker.is_exempt = self.policy.starts_exempt
+        role = warden.EXEMPT if worker.is_exempt else warden.REVOKE
+        warden.about_worker(worker.pid, role)
         self.workers[worker.stream.fd] = worker
         self.epoll.register(worker.stream.fd, worker.events)
 
@@ -252,10 +251,9 @@ class Broker:
 
     def send(self, task: Kept) -> None:
         worker = self.idle.popleft()
-        if worker.is_exempt and self.policy.scope != protocol.DESPITE_EFFECTS:
+        if worker.is_exempt and not self.policy.ignores_effects:
             worker.is_exempt = False
-            role = warden.WATCH if self.pool.recycles else warden.REVOKE
-            warden.about_worker(worker.pid, role)
+            warden.about_worker(worker.pid, warden.WATCH)
         worker.task, worker.owes_repeat = task, False
         worker.stream.send(task.load())
         self.update_events(worker)

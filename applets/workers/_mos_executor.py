@@ -203,7 +203,7 @@ class ExecutorAdapter(Adapter):
 
 
 class LokyAdapter(ExecutorAdapter):
-    recycles = True
+    recycles = has_transient_workers = True
 
     def starts_at_once(self, method: str) -> bool:
         return False

@@ -1,7 +1,8 @@
 """Starts the workers of a process pool, and decides what follows when one is lost.
 
-The pool itself replaces a worker, so the new one has its own name and identity. The broker gives it the
-lost task. See docs/internals/tasks.md.
+Most pools start their workers unaided, and fail after a loss. loky, and any pool under --retry-tasks,
+replaces a lost worker itself, so the new one has its own name and identity. The broker gives it the lost
+task. See docs/internals/tasks.md.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from _mos_adapter import Adapter, has_green_threads, sibling
 from _mos_broker import Broker, Worker
 from _mos_process import hook, starting
 from _mos_snapshot import Arguments, Environment, Source, StartState
-from _mos_tasks import Policy, is_supported
+from _mos_tasks import Policy, replaces_workers
 from _mos_template import Template, TemplateEndedError
 
 TYPE_CHECKING = False
@@ -98,9 +99,10 @@ class Supervisor:
         self.method = process._start_method or sibling(process, "").get_start_method()
         # A nested pool is part of a task, which a report would make unrepeatable.
         self.finished_tasks.is_wanted = len(process._identity) == 1
-        if hook.repeats_tasks and is_supported(pool):
+        if hook.repeats_tasks and replaces_workers(pool, self.method):
             self.policy = Policy(pool, self.method)
-        self.source = Source(process, self.method)
+        if self.policy or self.growth.is_limited() or pool.has_transient_workers:
+            self.source = Source(process, self.method)
         starts_late = self.growth.is_limited() or self.policy and not pool.recycles
         if starts_late and self.forks_at_once():
             with suppress(OSError):
@@ -115,7 +117,6 @@ class Supervisor:
         is_first = not lost and self.started < self.growth.allowed
         inherits = (is_first or lost in self.inheritors) and self.forks_at_once()
         state, template = self.give_state(process, lost, is_first), self.template
-        process._mos_policy, process._mos_is_replacement = self.policy, bool(lost)
         worker = self.connect(process, lost)
         try:
             if template and inherits:
@@ -140,6 +141,9 @@ class Supervisor:
                 if inherits and not self.pool.recycles:
                     self.inheritors.add(worker)
                 self.broker.add(worker)
+        if hook.repeats_tasks and not worker:
+            # If it is lost, the warden then suggests --retry-tasks.
+            warden.about_worker(process.pid, warden.REVOKE)
 
     def give_state(
         self, process: Any, lost: Worker | None, is_first: bool
@@ -204,6 +208,7 @@ class Supervisor:
             if lost:
                 raise
             return None
+        process._mos_policy, process._mos_is_replacement = self.policy, bool(lost)
         starting.data["mos_is_watched"] = True
         return worker
 

@@ -28,8 +28,6 @@ NOTICE_SECONDS = 0.2
 # How long a worker waits for its next task in the request that has sent a result.
 BRIEF_SECONDS = 0.02
 MAX_FAST_MESSAGE = (1 << 31) - 2
-# Which of a worker's tasks may be repeated. The first two apply only to tasks without effects.
-FIRST_TASK, ANY_TASK, DESPITE_EFFECTS = range(3)
 # The first byte of a worker's message has these flags. After its last, it uses the pool's own queues.
 HAS_RESULT, WANTS_TASK, WITHDRAWS, IS_LAST = 1, 2, 4, 8
 # Other queues may pickle or frame their messages differently.
@@ -47,8 +45,8 @@ class Policy:
 
     def __init__(self, pool: Adapter, method: str) -> None:
         self.recycles = pool.recycles
-        default = ANY_TASK if pool.recycles else FIRST_TASK
-        self.scope = DESPITE_EFFECTS if effects.retries_all else default
+        # Otherwise only a task without effects is repeated.
+        self.ignores_effects = effects.retries_all
         self.is_forked = method in ("fork", "forkserver")
         # An initializer, or the import of the main module.
         self.has_startup_code = pool.has_initializer or method not in ("fork", "loky")
@@ -57,7 +55,10 @@ class Policy:
         self.starts_exempt = effects.retries_all or is_plain_loky
 
 
-def is_supported(pool: Adapter) -> bool:
+def replaces_workers(pool: Adapter, method: str) -> bool:
+    """Without --retry-tasks, a replacement must be what the library itself may start at any time."""
+    if not (effects.retries_all or pool.has_transient_workers and method != "fork"):
+        return False
     modules = [type(it).__module__ for it in (pool.tasks, pool.results)]
     return not has_green_threads() and all(it.endswith(KNOWN_QUEUES) for it in modules)
 
@@ -81,10 +82,9 @@ class Client:
         self.is_replacement = process._mos_is_replacement
         self.loads = sibling(process, ".reduction").ForkingPickler.loads
         self.util = sibling(process, ".util")
-        self.is_exempt = self.policy.scope == DESPITE_EFFECTS
+        self.is_exempt = self.policy.ignores_effects
         self.is_fast = sys.modules["_mos_hook"].has_fast_queues()
-        self.is_replaceable, self.has_started = True, False
-        self.is_last_task = self.policy.scope == FIRST_TASK
+        self.is_replaceable, self.has_started, self.is_last_task = True, False, False
         self.began_at = self.told_at = 0.0
         # The current task is kept until its result has been sent.
         self.task: object = None

@@ -32,6 +32,11 @@ fn a_pool_has_no_further_child_and_no_traced_code() {
 }
 
 #[test]
+fn by_default_the_library_starts_its_workers_unaided() {
+    run("passes mosrun --workers=3 -L -h $python $data/unseen.py started_by_library");
+}
+
+#[test]
 fn no_file_stays_open_that_the_workers_have_closed() {
     run("unseen closed_pipes released_lock no_fd_remains");
 }

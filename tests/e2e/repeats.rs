@@ -16,6 +16,11 @@ fn tasks_without_effects_are_repeated_by_default() {
 }
 
 #[test]
+fn only_loky_replaces_its_workers_by_default() {
+    run("other_pools");
+}
+
+#[test]
 fn joblib_replaces_its_workers() {
     run("with_joblib");
 }

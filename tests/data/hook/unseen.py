@@ -11,6 +11,7 @@ import tempfile
 import threading
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from multiprocessing.pool import ThreadPool
+from pathlib import Path
 
 FORK = multiprocessing.get_context("fork")
 
@@ -180,6 +181,25 @@ def no_traced_file():
     hook = os.environ.get("PYTHONPATH", "none").split(":")[0]
     assert any("pool.py" in it for it in files)
     assert not [it for it in files if it.startswith(hook)], files
+
+
+def inspect_worker():
+    process = multiprocessing.current_process()
+    hooked = {it for it in vars(process) if it.startswith("_mos")} - {"_mos_role"}
+    sockets = [it for it in Path("/proc/self/fd").iterdir() if it.is_socket()]
+    return hooked, len(sockets)
+
+
+def started_by_library():
+    """Only without --retry-tasks. A template or broker would show as a socket."""
+    expected = inspect_worker()
+    for context in FORK, multiprocessing.get_context("spawn"):
+        for tasks in None, 9:
+            with context.Pool(2, int, maxtasksperchild=tasks) as pool:
+                assert pool.apply(inspect_worker) == expected == inspect_worker()
+        with ProcessPoolExecutor(2, context) as executor:
+            assert executor.submit(inspect_worker).result() == expected
+            assert inspect_worker() == expected
 
 
 def borrowed_sizes():

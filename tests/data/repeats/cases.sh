@@ -8,67 +8,84 @@ python=$(python) options=
 gives() {
     want=$1 repeats=$2; shift 2; case=$*
     rm -rf job; mkdir job
-    (cd job; timeout 200 mosrun --workers=2 -L -h $options $python -B $data/job.py "$@") >out 2>said
+    (cd job; CASE=$case timeout 200 mosrun --workers=2 -L -h $options $python -B $data/job.py "$@") >out 2>said
     [ "$(tail -n 1 out)" = "$want" ] && [ $(grep -c 'repeating the task' said) = $repeats ] ||
         fail "$case: $(cat out said)"
 }
 says() { grep -qe "$1" said || fail "$case: no '$1' in: $(cat said)"; }
 wrote() { [ "$(echo $(cat job/log))" = "$1" ] || fail "$case: $(cat job/log)"; }
 
+use_joblib() {
+    $python -c 'import joblib' 2>/dev/null || python=/usr/bin/python3
+    $python -c 'import joblib' || skip python3-joblib
+}
+
 by_default() {
-    for pool in pool executor spawn_pool; do gives right 1 $pool first; done
-    gives right 1 pool quiet_initializer
-    for kind in moves asks_location; do gives right 1 limited_pool $kind; done
-    gives right 1 limited_pool printed
+    use_joblib
+    for kind in first moves maps asks_location; do gives right 1 remote_loky $kind; done
+    gives right 1 remote_loky printed
     [ $(grep -c finished out) = 1 ] || fail "$(cat out)"
-    options=--summary gives right 1 limited_pool wrote_before
+    options=--summary gives right 1 remote_loky wrote_before
     wrote 0; says 'repeated: 1 task'
 }
 
+other_pools() {
+    for pool in pool spawn_pool limited_pool; do gives WorkerLostError 0 $pool first; says --retry-tasks; done
+    for pool in pool limited_pool; do gives WorkerLostError 0 $pool later; says --retry-tasks; done
+    for kind in first later; do gives BrokenProcessPool 0 executor $kind; says --retry-tasks; done
+    grep -q 'or --retry-tasks to repeat' said || fail "$(cat said)"
+}
+
 with_joblib() {
-    python=/usr/bin/python3; $python -c 'import joblib' || skip python3-joblib
+    use_joblib
     gives right 1 joblib later
     gives right 1 loky later
     for kind in exit_handler finalizer initializer_module; do gives TerminatedWorkerError 0 loky $kind; done
 }
 
+# refuses KIND
+refuses() { gives TerminatedWorkerError 0 remote_loky $1; }
+
 refusals() {
-    gives WorkerLostError 0 pool later; says --retry-tasks
-    gives BrokenProcessPool 0 executor later; says --retry-tasks
-    for kind in writes writes_at_home initializer; do
-        gives WorkerLostError 0 limited_pool $kind; wrote 1
-    done
-    for kind in stores reads_pipe reads_fifo buffered; do gives WorkerLostError 0 limited_pool $kind; done
+    use_joblib
+    for kind in writes writes_at_home initializer; do refuses $kind; wrote 1; done
+    for kind in stores reads_pipe reads_fifo buffered; do refuses $kind; done
 }
 
 hidden_effects() {
-    gives WorkerLostError 0 limited_pool reloads; wrote '1 1'
-    gives WorkerLostError 0 limited_pool flushed_by_import
+    use_joblib
+    refuses reloads; wrote '1 1'
+    refuses flushed_by_import
     [ $(grep -c unfinished out) = 1 ] || fail "$(cat out)"
 }
 
 hidden_output() {
-    for kind in installed_handler log_records duplicate; do gives WorkerLostError 0 limited_pool $kind; done
     options=--retry-tasks
     for kind in native_file compressed child thread used_proxy; do gives WorkerLostError 0 pool $kind; done
     gives right 1 pool unused_proxy
     gives right 1 spawn_pool opened_by_import; wrote finished
     gives right 1 spawn_pool second_buffer
     [ $(grep -c finished out) = 1 ] || fail "$(cat out)"
+    options=; use_joblib
+    for kind in installed_handler log_records duplicate; do refuses $kind; done
 }
 
 failed_migration() {
-    gives WorkerLostError 0 limited_pool writes_after_staying; wrote 1
+    use_joblib
+    refuses writes_after_staying; wrote 1
 }
 
 replacements() {
-    gives right 1 pool replacement_at_home
-    gives WorkerLostError 1 pool replacement_exits; says 'instead of repeating'
+    use_joblib
+    gives right 1 remote_loky replacement_at_home
+    gives TerminatedWorkerError 1 remote_loky replacement_exits; says 'instead of repeating'
 }
 
 on_request() {
     options=--retry-tasks
     for pool in pool executor spawn_pool; do gives right 1 $pool writes; wrote '1 1'; done
+    gives right 1 limited_pool later; says "forked from the program's current state"
+    gives right 1 pool first
     gives right 1 pool buffered; wrote 0
     for kind in half_sent writes_before_loss installed_handler; do gives right 1 pool $kind; done
     gives right 1 pool large

@@ -5,7 +5,9 @@ import bz2
 import functools
 import importlib
 import logging.handlers
+import mmap
 import multiprocessing
+import multiprocessing.connection
 import multiprocessing.util
 import os
 import signal
@@ -19,9 +21,10 @@ from concurrent.futures import ProcessPoolExecutor
 POOL, KIND = sys.argv[1:]
 TOP = os.getcwd()
 FACTOR = 2
-# These have an initializer without effects.
-QUIET = "quiet_initializer", "replacement_at_home", "replacement_exits"
+# These lose a worker's first task.
+FIRST = "first", "initializer_file", "replacement_at_home", "replacement_exits"
 kept = []
+shared = pipe = None
 if __name__ == "__mp_main__" and KIND == "opened_by_import":
     opened = open("log", "a")  # noqa: SIM115
 elif __name__ == "__mp_main__" and KIND == "second_buffer":
@@ -141,9 +144,9 @@ def lost_task():
         print("unfinished")
         import_installed("flushes")
     elif KIND == "stores":
-        shared.value += 1
+        shared[0] += 1
     elif KIND == "reads_pipe":
-        os.read(pipe[0], 1)
+        os.read(pipe.fileno(), 1)
     elif KIND == "reads_fifo":
         os.read(kept[0], 1)
     elif KIND == "crashes":
@@ -227,6 +230,16 @@ def lose_workers():
             os.kill(guest, signal.SIGKILL)
 
 
+def receive(*arguments):
+    global shared, pipe
+    shared, pipe = arguments
+    shared = shared and mmap.mmap(shared.fileno(), 1)
+    if KIND == "initializer":
+        log(1)
+    if KIND == "replacement_exits" and os.path.exists("lost"):
+        os._exit(1)
+
+
 def make_pool():
     """Returns it with its map function."""
     if POOL == "joblib":
@@ -235,6 +248,11 @@ def make_pool():
         pool = joblib.Parallel(2)
         pool([joblib.delayed(abs)(0)])
         return pool, lambda f, items: pool(map(joblib.delayed(f), items))
+    if POOL == "remote_loky":
+        from joblib.externals import loky
+
+        pool = loky.ProcessPoolExecutor(1, initializer=receive, initargs=(shared, pipe))
+        return pool, pool.map
     if POOL == "loky":
         from joblib.externals import loky
 
@@ -247,26 +265,16 @@ def make_pool():
     if POOL == "executor":
         pool = ProcessPoolExecutor(1, context)
         return pool, pool.map
-    initializer = log if KIND == "initializer" else abs if KIND in QUIET else None
-    if KIND == "initializer_file":
-        initializer = open_log
+    initializer = open_log if KIND == "initializer_file" else None
     pool = context.Pool(1, initializer, [1], 9 if POOL == "limited_pool" else None)
     return pool, pool.imap
-
-
-def place_worker(_):
-    is_replacement = os.path.exists("lost")
-    if is_replacement and KIND == "replacement_exits":
-        os._exit(1)
-    if not is_replacement or KIND != "replacement_at_home":
-        migrate(2)
 
 
 def main():
     global FACTOR
     for event in "at_home", "away", "loss":
         os.mkdir(event)
-    multiprocessing.util.register_after_fork(main, place_worker)
+    multiprocessing.util.register_after_fork(main, lambda _: migrate(2))
     if KIND in ("used_proxy", "unused_proxy"):
         sys.stderr = Proxy()
     pool, run = make_pool()
@@ -276,7 +284,7 @@ def main():
     if POOL == "pool":
         FACTOR = "not what the pool has inherited"
     with pool:
-        if KIND not in ("first", "initializer_file", *QUIET):
+        if KIND not in FIRST:
             assert list(run(task, [(0, b"")])) == [0]
         size = 65 << 20 if KIND == "large" else 0
         killer = threading.Thread(target=lose_workers, daemon=True)
@@ -287,10 +295,14 @@ def main():
     return "right"
 
 
-if __name__ == "__main__":
-    shared = multiprocessing.RawValue("i") if KIND == "stores" else None
-    pipe = os.pipe()
-    os.write(pipe[1], b"12")
+def run_case():
+    global shared, pipe
+    if KIND in ("maps", "stores"):
+        shared = multiprocessing.connection.Connection(os.memfd_create("shared"))
+        os.ftruncate(shared.fileno(), 1)
+    if KIND == "reads_pipe":
+        pipe, writer = multiprocessing.Pipe(False)
+        os.write(writer.fileno(), b"12")
     if KIND == "creates_files":
         for name, text in ("existing", "old"), ("placeholder", ""):
             with open(name, "w") as file:
@@ -302,3 +314,8 @@ if __name__ == "__main__":
         print(main())
     except RuntimeError as error:
         print(type(error).__name__)
+
+
+if __name__ == "__main__":
+    # loky would give each task its own copy of the main module's globals.
+    (__import__("job").run_case if POOL == "remote_loky" else run_case)()

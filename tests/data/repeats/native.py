@@ -74,7 +74,8 @@ with ProcessPoolExecutor(2, FORK) as executor:
     futures = [executor.submit(it) for it in (crash_with_lock, finish_later)]
     assert all(isinstance(it.exception(), BrokenExecutor) for it in futures)
 executor = futures = None
-a_slow_transfer_delays_no_other()
+if os.environ["MOS_RETRY_TASKS"] == "all":  # Otherwise a Pool has no broker.
+    a_slow_transfer_delays_no_other()
 large_messages_take_turns()
 many_workers_fit()
 while resources() != before:

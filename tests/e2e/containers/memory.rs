@@ -246,7 +246,7 @@ fn workers_with_a_task_limit_leave_before_they_allocate() {
 fn the_template_of_a_pool_stays_in_a_small_home() {
     let script = r#"
         limit_home 200
-        small mosrun --workers $python $data/template.py >out 2>errors &
+        small mosrun --workers --retry-tasks $python $data/template.py >out 2>errors &
         ends $! && [ "$(cat out)" = here ] || fail "$(cat out errors)"
     "#;
     let options = ["-n", "3", "--cpus", "0", "--memory", "4000"];

@@ -164,7 +164,7 @@ impl Sampler {
     pub(crate) fn on_worker(&self, pid: Pid) {
         if let Some(sample) = self.state().find_or_add(pid) {
             sample.set_placed_for(f64::INFINITY);
-            // The first worker of a pool has only forked its template.
+            // The first worker of a pool may have forked its template.
             sample.has_pool = false;
         }
     }

@@ -26,9 +26,9 @@ impl Pools {
     pub(super) fn on_worker_request(&mut self, op: WorkerOp, worker: Pid, count: u64) -> Response {
         match op {
             WorkerOp::Exempt => self.workers.set_role(worker, Role::Exempt),
-            WorkerOp::Revoke => self.workers.set_role(worker, Role::Plain),
+            // Only the hooks of earlier releases send `New`.
+            WorkerOp::Revoke | WorkerOp::New => self.workers.set_role(worker, Role::Plain),
             WorkerOp::Watch => self.workers.set_role(worker, Role::Watched),
-            WorkerOp::New => self.workers.set_role(worker, Role::New),
             WorkerOp::Flushes => self.workers.set_flushed_files(worker, count as usize),
             _ => {}
         }

@@ -16,8 +16,6 @@ pub(super) enum Role {
     Plain,
     /// It has begun its tasks, and will tell its host where each begins.
     Watched,
-    /// It has run none of the program's code.
-    New,
     /// Its effects do not matter, and it needs no recovery points: it has `--retry-tasks`, or is a new
     /// worker of loky.
     Exempt,
@@ -38,7 +36,7 @@ impl Worker {
     fn is_replaceable(&self, pid: Pid, nmigs: u32) -> bool {
         let is_watched = |it: Report| it.event == Event::Watching && it.nmigs == nmigs as u16;
         match (self.report.filter(|it| is_watched(*it)), self.role) {
-            (_, Role::New) | (Some(_), Role::Exempt | Role::Watched) => true,
+            (Some(_), Role::Exempt | Role::Watched) => true,
             // No host knows whether its files and children are those of its current task.
             (None, Role::Exempt) => !self.may_hold_output(pid, None).unwrap_or(true),
             (report, _) => report.is_some_and(|it| it.channel != Report::EXEMPT),
