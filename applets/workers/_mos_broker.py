@@ -1,7 +1,8 @@
 """Passes tasks and results between a pool's queues and its replaceable workers.
 
 Each worker has a socket of its own, so a lost one holds no lock and leaves no partial message in a queue.
-The broker is a thread that keeps each task until its result is complete.
+The broker is a thread that keeps each task until its result is complete. By default, a busy worker at
+home uses the queues instead.
 """
 
 from __future__ import annotations
@@ -254,9 +255,12 @@ class Broker:
         if worker.is_exempt and not self.policy.ignores_effects:
             worker.is_exempt = False
             warden.about_worker(worker.pid, warden.WATCH)
-        worker.task, worker.owes_repeat = task, False
         worker.stream.send(task.load())
         self.update_events(worker)
+        self.keep(worker, task)
+
+    def keep(self, worker: Worker, task: Kept) -> None:
+        worker.task, worker.owes_repeat = task, False
         if task.file or self.kept + task.size > MAX_KEPT:
             task.move_to_file()
         else:
@@ -268,13 +272,15 @@ class Broker:
             self.kept -= task.size
         return task
 
-    def serve(self, worker: Worker, flags: int, result: memoryview) -> None:
+    def serve(self, worker: Worker, flags: int, payload: memoryview) -> None:
         if not worker.has_started:
             worker.has_started = True
             self.supervisor.on_ready()
         if flags & protocol.WITHDRAWS and worker in self.idle:
             self.idle.remove(worker)
             worker.stream.send(memoryview(b""))
+        if flags & protocol.HAS_TASK:
+            self.keep(worker, Kept(payload))
         if flags & protocol.HAS_RESULT:
             self.take_task(worker)
             worker.idle_losses = 0
@@ -282,10 +288,11 @@ class Broker:
             self.idle.append(worker)
             self.dispatch()
         if flags & protocol.HAS_RESULT:
-            self.deliver(result)
-        if flags & protocol.IS_LAST:
-            # It waits for this, so that its later results do not overtake this one.
+            self.deliver(payload)
+        if flags & (protocol.IS_LAST | protocol.SYNCS):
+            # It waits for this, so that its later results do not overtake the earlier ones.
             worker.stream.send(memoryview(b""))
+        if flags & protocol.IS_LAST:
             self.disconnect(worker, False)
 
     def deliver(self, result: memoryview) -> None:

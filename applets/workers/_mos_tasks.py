@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import sys
 import threading
 from contextlib import suppress
@@ -25,11 +26,13 @@ if TYPE_CHECKING:
 SHORT_SECONDS = 0.05
 # The host is told of the task after such a one at most this often.
 NOTICE_SECONDS = 0.2
-# How long a worker waits for its next task in the request that has sent a result.
+# How long a worker waits for its next task in the request that has sent a result, or at the pool's queue.
 BRIEF_SECONDS = 0.02
 MAX_FAST_MESSAGE = (1 << 31) - 2
 # The first byte of a worker's message has these flags. After its last, it uses the pool's own queues.
 HAS_RESULT, WANTS_TASK, WITHDRAWS, IS_LAST = 1, 2, 4, 8
+# It waits until its results are in the pool's queue. It passes on a task that it has read from the queue.
+SYNCS, HAS_TASK = 16, 32
 # Other queues may pickle or frame their messages differently.
 KNOWN_QUEUES = (
     "concurrent.futures.process",
@@ -92,6 +95,13 @@ class Client:
         self.unsent: tuple[object, bytes] | None = None
         # The read of an answer that the broker owes.
         self.next_read: Any = None
+        # A task that begins at home is repeated only under --retry-tasks. Otherwise it needs no broker.
+        self.may_bypass = self.is_fast and not (self.is_exempt or has_green_threads())
+        # Its first task makes it unreplaceable at home, and may be the one that it was started to repeat.
+        self.has_had_task = self.is_bypassing = False
+        if self.may_bypass:
+            self.queued = select.poll()
+            self.queued.register(tasks._reader, select.POLLIN)
         self.fd = self.channel.fileno()
         os.set_inheritable(self.fd, False)
         private.add(self.channel)
@@ -104,7 +114,7 @@ class Client:
             effects.track_files()
 
     def begin(self) -> None:
-        if self.is_replaceable and not self.is_exempt:
+        if self.is_replaceable and not (self.is_exempt or self.is_bypassing):
             tell_host(warden.BEGIN, self.fd)
             self.told_at = monotonic()
 
@@ -141,7 +151,7 @@ class Client:
         self, flags: int, data: bytes = b"", timeout: float | None = BRIEF_SECONDS
     ) -> None:
         """A remote worker reads the answer in the same request."""
-        if flags & (WANTS_TASK | IS_LAST):
+        if flags & (WANTS_TASK | IS_LAST | SYNCS):
             self.next_read = queues.Read(NoLock(), self.channel)
         if self.is_fast and queues.is_remote() and len(data) < MAX_FAST_MESSAGE:
             write = queues.Write(NoLock(), self.channel)
@@ -194,6 +204,41 @@ class Client:
             self.send(HAS_RESULT | flags, unsent[1])
             self.task = None
 
+    def read_queue(self) -> bytes:
+        """An idle worker waits at the broker instead, so that it holds no lock if it migrates."""
+        tasks = self.tasks
+        if not tasks._rlock.acquire(True, BRIEF_SECONDS):
+            return b""
+        try:
+            if not self.queued.poll(BRIEF_SECONDS * 1000):
+                return b""
+            message: bytes = tasks._reader.recv_bytes()
+            tasks._sem.release()
+        finally:
+            tasks._rlock.release()
+        return message
+
+    def bypass_broker(self) -> bytes:
+        """At home, returns a task from the pool's queue, if one comes soon.
+
+        While it bypasses the broker, no host watches the worker, so it cannot be replaced.
+        """
+        if not (self.may_bypass and self.has_had_task):
+            return b""
+        if not self.is_bypassing:
+            # is_remote() may not have noticed a migration yet.
+            if queues.is_remote() or queues.request(()):
+                return b""
+            self.send(SYNCS, timeout=None)
+            self.receive(None)
+        message = b"" if queues.is_remote() else self.read_queue()
+        self.is_bypassing = bool(message) and not queues.request(())
+        if not self.is_bypassing:
+            self.end()
+            if message:  # It has just migrated, so this task can be repeated.
+                self.send(HAS_TASK, message)
+        return message
+
     def get(self, *args: Any, **kwargs: Any) -> object:
         if self.channel.closed:
             return self.tasks.get(*args, **kwargs)
@@ -206,15 +251,17 @@ class Client:
                     return self.get(*args, **kwargs)
                 # The broker may have no other worker for the lost task.
                 self.is_replaceable, self.is_last_task = False, True
-            if not self.next_read:
-                self.begin()
-            message = self.receive(args[1] if args[1:] else kwargs.get("timeout"))
+            message = b"" if self.next_read else self.bypass_broker()
+            if not message:
+                if not self.next_read:
+                    self.begin()
+                message = self.receive(args[1] if args[1:] else kwargs.get("timeout"))
         except (EOFError, ConnectionError):
             self.close()
             return self.get(*args, **kwargs)
         if not message:
             raise sys.modules["queue"].Empty
-        self.began_at = monotonic()
+        self.began_at, self.has_had_task = monotonic(), True
         effects.watch_streams()
         # It may have migrated while it waited. Otherwise the watch continues from the previous task.
         if not is_watched or self.began_at > self.told_at + NOTICE_SECONDS:
@@ -223,8 +270,11 @@ class Client:
         return self.task
 
     def put(self, item: Any) -> None:
-        if self.channel.closed:
+        # An executor's worker announces its exit with its pid.
+        exits = isinstance(item, int) or getattr(item, "exit_pid", None) is not None
+        if self.channel.closed or self.is_bypassing and not exits:
             self.results.put(item)
+            self.task = None
             return
         self.send_unsent()
         pickled: list[bytes] = []
@@ -234,8 +284,6 @@ class Client:
         )
         is_watched = not self.is_last_task and self.end()
         is_short = monotonic() < self.began_at + SHORT_SECONDS
-        # An executor's worker announces its exit with its pid.
-        exits = isinstance(item, int) or getattr(item, "exit_pid", None) is not None
         if exits or self.is_last_task:
             self.leave(pickled.pop())
         elif not self.policy.recycles:

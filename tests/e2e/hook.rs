@@ -10,7 +10,10 @@ fn run(script: &str) {
         unset PYTHONUNBUFFERED
         python=$(python)
         passes() { timeout 120 "$@" >out 2>said; [ "$(tail -n 1 out)" = ok ] || fail "$*: $(cat out said)"; }
-        with_joblib() { python=/usr/bin/python3; $python -c 'import joblib' || skip python3-joblib; }
+        with_joblib() {
+            $python -c 'import joblib' 2>/dev/null || python=/usr/bin/python3
+            $python -c 'import joblib' || skip python3-joblib
+        }
         unseen() {
             for case; do
                 for command in '' 'mosrun --workers=3' 'mosrun --workers=3 --retry-tasks'; do
@@ -89,6 +92,16 @@ fn joblib_renews_or_enlarges_its_pool_as_on_all_cpus() {
 #[test]
 fn a_delayed_worker_gets_the_directory_of_its_pools_start() {
     run("calls delayed");
+}
+
+#[test]
+fn a_busy_worker_at_home_bypasses_the_broker() {
+    run("calls at_home");
+}
+
+#[test]
+fn a_task_is_repeated_if_its_worker_has_left_home_just_before() {
+    run("calls leaves_home; grep -qx finished out || fail \"$(cat out)\"");
 }
 
 #[test]

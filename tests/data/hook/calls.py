@@ -1,7 +1,10 @@
 """calls.py CASE uses joblib several times, under mosrun --workers=6 with one home CPU."""
 
+import collections
 import multiprocessing
 import os
+import signal
+import subprocess
 import sys
 import tempfile
 import time
@@ -72,6 +75,67 @@ def delayed():
         enter("b")
         os.rmdir(TOP + "/a")
         assert with_loky(executor, 6) == ["removed a None"] * 6
+
+
+def broker_counts():
+    """Counts the messages that the broker gets, by their flags."""
+    broker, counts = sys.modules["_mos_broker"].Broker, collections.Counter()
+    serve = broker.serve
+
+    def count_and_serve(self, worker, flags, payload):
+        counts[flags] += 1
+        serve(self, worker, flags, payload)
+
+    broker.serve = count_and_serve
+    return counts
+
+
+def at_home():
+    """However slow the parent is, a task is queued while the previous one runs."""
+    with loky.ProcessPoolExecutor(1) as executor:
+        executor.submit(int).result()
+        counts, order = broker_counts(), []
+        futures = [executor.submit(time.sleep, 0.002) for _ in range(200)]
+        for future in futures:
+            future.add_done_callback(order.append)
+    assert order == futures
+    assert sum(counts.values()) < 100, counts
+
+
+def migrate_at_queue():
+    """The worker migrates once it has read its next task from the pool's queue."""
+    client = sys.modules["_mos_tasks"].Client
+    read = client.read_queue
+
+    def read_and_migrate(self):
+        while not (message := read(self)):
+            pass
+        os.open("/proc/self/migrate", os.O_WRONLY | os.O_CREAT, 2)
+        return message
+
+    client.read_queue = read_and_migrate
+    print("finished")
+
+
+def wait_if_remote():
+    """The working directory shows that it waits, without being an effect."""
+    if os.open("/proc/self/whereami", os.O_CREAT):
+        os.chdir("/")
+        time.sleep(600)
+    return "repeated"
+
+
+def leaves_home():
+    with loky.ProcessPoolExecutor(1) as executor:
+        executor.submit(int)
+        executor.submit(migrate_at_queue)
+        future = executor.submit(wait_if_remote)
+        (worker,) = multiprocessing.active_children()
+        while os.readlink(f"/proc/{worker.pid}/cwd") != "/":
+            time.sleep(0.02)
+        listing = subprocess.check_output(["mosnative", "mos", "at", "2", "mosps"])
+        os.kill(int(listing.splitlines()[1].split()[0]), signal.SIGKILL)
+        assert future.result() == "repeated"
 
 
 if __name__ == "__main__":
