@@ -13,17 +13,26 @@ printf 'target:\n\ttool >$@\n' >Makefile
 rebuilds make; says "/target may be incomplete, and has been renamed"
 [ "$(cat target.incomplete-$p)" = 1 ] || fail "the data is gone"
 
-# No date has make rebuild a target without prerequisites. Older files keep their names and data.
+# No date has make rebuild a target without prerequisites. Unchanged files are left alone.
 echo earlier | tee log >source; touch -r input source
-printf 'target:\n\t: >$@\n\ttool >>$@ 3>>log 4<>source; echo later >>log\n' >Makefile
+printf 'target:\n\t: >$@\n\ttool >>$@ 3>>log 4<>source\n' >Makefile
 rebuilds make; says "/target may be incomplete, and has been renamed"
-[ "$(echo $(cat log))" = "earlier later" ] || fail "the log is gone"
+[ "$(cat log)" = earlier ] || fail "the log is gone"
 [ ! source -ot input ] && ! grep source said || fail "an unchanged file is taken for an output"
 
-# An older target that is rebuilt in place cannot be told from a log.
-echo old >target; touch -d '2 days ago' target
-printf 'target: input\n\t: >$@\n\ttool >>$@\n' >Makefile
-rebuilds make; says "/target may be incomplete, and may also hold earlier data; it has only been dated 1970"
+# An older target is overwritten, or appended to.
+for recipe in 'tool >$@' ': >$@; tool 1<>$@' 'tool >>$@'; do
+    echo old >target
+    printf 'target:\n\t%s\n' "$recipe" >Makefile
+    start -L -2 make -B; lose; ends 137
+    make >/dev/null && [ "$(echo $(cat target))" = "1 2" ] || fail "$recipe: $(cat target said)"
+done
+[ "$(echo $(cat target.incomplete-$p))" = "old 1" ] || fail "the earlier data is gone"
+
+# One that is updated in place cannot be told from a database.
+printf '0\n0\n' >target; touch -d '2 days ago' target
+printf 'target: input\n\ttool 1<>$@\n' >Makefile
+rebuilds make; says "/target may be incomplete, and may belong to an older database; it has only been dated 1970"
 
 # A journal stays with its database, whether that is older than the build or not.
 echo rows >old.db

@@ -1,8 +1,8 @@
 //! Keeps the next build from using the files that recipes were writing when make or ninja itself was lost.
 //!
-//! Nothing else knows which of them are targets, so none is deleted. A file that holds only the output of
-//! this build is renamed, because every rule builds a missing target. An older file that was being updated
-//! may be a log, a database or a source, so it keeps its name, and is made older than any prerequisite.
+//! Nothing else knows which of them are targets, so none is deleted. They are renamed, because every rule
+//! builds a missing target. The exception is an older file that was being updated in place. It may be a
+//! database, which a rename would corrupt for its other users, so it is only made older than any prerequisite.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -26,9 +26,10 @@ const MAX_STEM: usize = 200;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Access {
-    Overwrite,
-    Append,
-    ReadWrite,
+    WriteOnly,
+    /// The file offset is at the end, as in a stream that `fopen` has opened with "w+".
+    ReadWriteAtEnd,
+    InPlace,
 }
 
 struct Output {
@@ -45,16 +46,20 @@ fn identity(file: &Metadata) -> (u64, u64) {
 
 fn outputs(Pid(pid): Pid, build_start: SystemTime) -> impl Iterator<Item = (PathBuf, Output)> {
     let output = move |fd| {
-        let flags = procfs::open_file(pid, fd).ok()?.0 as i32;
-        let access = match flags & libc::O_ACCMODE {
-            libc::O_RDONLY => return None,
-            libc::O_WRONLY if flags & libc::O_APPEND == 0 => Access::Overwrite,
-            libc::O_WRONLY => Access::Append,
-            _ => Access::ReadWrite,
-        };
+        procfs::writes(pid, fd).ok().filter(|it| *it)?;
         let link = procfs::fd_path(pid, fd);
+        // The size is read before the offset, because the recipe may still be writing.
+        let file = fs::metadata(&link).ok().filter(Metadata::is_file)?;
+        let (flags, offset) = procfs::open_file(pid, fd).ok()?;
+        let access = if flags as i32 & libc::O_ACCMODE == libc::O_WRONLY {
+            Access::WriteOnly
+        } else if offset >= file.len() {
+            Access::ReadWriteAtEnd
+        } else {
+            Access::InPlace
+        };
         let output = Output {
-            identity: identity(&fs::metadata(&link).ok().filter(Metadata::is_file)?),
+            identity: identity(&file),
             access,
             build_start,
             seen_at: Instant::now(),
@@ -149,8 +154,8 @@ impl Leftover {
 
     /// A database finds its journal by extending its own name, and is corrupt without it.
     fn may_be_journal_of(&self, database: &Leftover) -> bool {
-        database.access == Access::ReadWrite
-            && self.access == Access::ReadWrite
+        database.access != Access::WriteOnly
+            && self.access != Access::WriteOnly
             && self.path.parent() == database.path.parent()
             && self.name().starts_with(database.name())
     }
@@ -169,11 +174,11 @@ fn group(files: impl Iterator<Item = Leftover>) -> Vec<Vec<Leftover>> {
 }
 
 fn invalidate(group: &[Leftover], tool: Pid) -> Vec<String> {
-    let has_earlier_data = |it: &Leftover| it.is_older && it.access != Access::Overwrite;
-    let keeps_names = group.iter().any(has_earlier_data);
+    let keeps_name = |it: &Leftover| !it.is_changed || it.is_older && it.access == Access::InPlace;
+    let keeps_names = group.iter().any(keeps_name);
     let describe = |(file, new_path): (&Leftover, PathBuf)| {
         let result = if keeps_names {
-            backdate(&file.path, "may also hold earlier data")
+            backdate(&file.path, "may belong to an older database")
         } else if let Err(error) = fs::rename(&file.path, &new_path) {
             backdate(&file.path, &format!("cannot be renamed ({error})"))
         } else {
