@@ -42,6 +42,11 @@ def lasting_damage(program, native, other):
     """Returns the differences that not even a reported loss excuses."""
     names = [f"file {it}" for it in program.required_files(lost_names(other))]
     found = output_differences(program, native, other, names)
+    found += [
+        f"stdout: wrong result {it[:200]!r}"
+        for it in other.outputs["stdout"]
+        if program.is_result(it) and it not in native.outputs["stdout"]
+    ][:MAX_LINES]
     if second := other.second:
         names = [it for it in native.outputs if it.startswith("file ")]
         changed = output_differences(program, native, second, names)

@@ -56,6 +56,8 @@ class Program:
     normalize: Callable = lambda lines, has_loss: lines
     # Whether a line may be written again after a loss.
     may_repeat: Callable = lambda line: False
+    # Whether a line of standard output is a result. Even a run that fails may print only native ones.
+    is_result: Callable = lambda line: False
     # Texts that no notice of mosrun may contain.
     forbidden_notices: list = field(default_factory=list)
 

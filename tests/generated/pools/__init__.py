@@ -34,6 +34,8 @@ with open(f"{_os.path.dirname(_os.__file__)}/{__name__}.py") as _file:
     exec(_file.read())
 """
 REPLACEMENT_NOTICE = "repeating the task of process"
+# The ends exclude a line that the death of the parent has cut.
+RESULT = re.compile(r"result \d+: .* (True|False)|\d+ results: .*\]\)")
 
 
 def constructor(c, library, size, initializer, has_limit):
@@ -196,5 +198,6 @@ def program(case, options):
         has_output_file=c.stdout == "file",
         normalize=normalizer(c),
         may_repeat=may_repeat,
+        is_result=RESULT.fullmatch,
         forbidden_notices=[] if c.may_replace else [REPLACEMENT_NOTICE],
     )

@@ -5,7 +5,6 @@ Any change here changes the programs of a seed; see docs/testing.md.
 
 from types import SimpleNamespace
 
-from program import LOSSES
 from space import Space
 
 DIMENSIONS = {
@@ -20,7 +19,7 @@ DIMENSIONS = {
     },
     "method": {"fork": 82, "spawn": 9, "forkserver": 9},
     # No worker reaches the last limit.
-    "maxtasks": {"none": 60, "1": 8, "3": 16, "1000": 16},
+    "maxtasks": {"none": 54, "1": 8, "3": 16, "1000": 22},
     # "all" passes the number of CPUs.
     "size": {"2": 35, "default": 50, "all": 10, "1": 5},
     "cpus": {"3": 70, "4": 25, "6": 5},
@@ -36,7 +35,7 @@ DIMENSIONS = {
         "pool": 10,
         "executor": 10,
         "threads": 10,
-        "reusable": 7,
+        "reusable": 13,
         "itself": 7,
     },
     # Two run in turn, or at once, or the second after the first one's workers have timed out.
@@ -46,12 +45,12 @@ DIMENSIONS = {
     # The cluster. Workers are moved by the program, or placed by mos, either as usual or
     # with too little memory at home.
     "failure": {
-        "none": 40,
-        "drain": 7,
-        "kill": 45,
-        "outage": 3,
-        "cut": 2,
-        "pause": 3,
+        "none": 44,
+        "drain": 8,
+        "kill": 47,
+        "outage": 0.4,
+        "cut": 0.2,
+        "pause": 0.4,
     },
     # In a task of the first pool or of another. Or in the parent: amid the results of the
     # first call, between the calls, or after them.
@@ -361,21 +360,12 @@ def undefined_sequences(c):
         yield "any of the reusable executor's workers may exit"
 
 
-def against_the_option(c):
-    """Yields why a user may not give the program --retry-tasks."""
-    has_retries = c.option == "retry-tasks" and c.failure in LOSSES
-    changes_memory = c.change == "global" or c.initargs == "mutable" or c.held == "late"
-    if has_retries and c.has_limit and c.forks and changes_memory:
-        yield "with maxtasksperchild, a replacement is forked from the program's current state"
-
-
 def conflicts(values):
     c = with_traits(values)
     yield from meaningless(c)
     yield from meaningless_sequences(c)
     yield from undefined(c)
     yield from undefined_sequences(c)
-    yield from against_the_option(c)
 
 
 SPACE = Space(DIMENSIONS, conflicts)
