@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import functools
 import os
+import select
 from contextlib import nullcontext, suppress
 from itertools import compress
 from threading import RLock, current_thread
 
 import _mos_growth as growth
-from _mos_adapter import Adapter, require, require_common
+from _mos_adapter import Adapter, has_green_threads, require, require_common
 from _mos_counts import DefaultSize
 from _mos_losses import Loss
 from _mos_queues import View
@@ -47,12 +48,14 @@ class ExecutorAdapter(Adapter):
         # Held while it starts workers.
         self.starting = RLock()
         self.supervisor, self.finished = Supervisor(self, take_size(executor)), 0
-        self.size, self.has_failed_tasks = executor._max_workers, False
+        self.size = executor._max_workers
+        # Whether tasks have failed because a worker has crashed by itself.
+        self.has_crashed = False
         if self.has_initializer and "_queue_management_thread" in self.state:
             # In Python 3.8, complete() could not be called.
             self.supervisor.growth.allowed = self.size
         reader, close = self.results._reader, self.tasks.close
-        reader._mos_adapter = self
+        reader._mos_adapter, self.await_result = self, poller(reader)
         reader._recv = functools.partial(reader._recv, read=self.read)
 
         def close_with_supervisor() -> None:
@@ -110,12 +113,12 @@ class ExecutorAdapter(Adapter):
 
     def fail(self) -> None:
         """Before Python 3.11.5, the queue's thread would wait for ever to write a large task."""
-        self.has_failed_tasks = bool(self.pending)
+        self.loss.watch([it.future for it in list(self.pending.values())])
         self.tasks._reader.close()
 
     def read(self, fd: int, size: int) -> bytes:
         """A worker may be lost in the middle of a message."""
-        while size > HEADER_BYTES and not self.results._reader.poll(RECHECK_SECONDS):
+        while size > HEADER_BYTES and not self.await_result():
             try:
                 self.supervisor.check_workers()
             except WorkerLostError:
@@ -140,7 +143,7 @@ class ExecutorAdapter(Adapter):
             verdicts = list(map(supervisor.is_replaced, exited))
             if False in verdicts:
                 ready = wait(objects, 0)
-                self.has_failed_tasks = bool(self.pending) and results not in ready
+                self.has_crashed = bool(self.pending) and results not in ready
                 return ready
             for process in compress(exited, verdicts):
                 self.replace(process)
@@ -197,7 +200,7 @@ class ExecutorAdapter(Adapter):
                     supervisor.is_replaced(it)
         self.last_workers = []
         supervisor.finish()
-        if supervisor.error and not self.has_failed_tasks:
+        if supervisor.error and not self.has_crashed:
             self.loss.record(supervisor.error)
         del reader._mos_adapter, reader._recv, self.tasks.close, self.supervisor
 
@@ -213,6 +216,15 @@ class LokyAdapter(ExecutorAdapter):
 
     def lock(self) -> Any:
         return self.state["_processes_management_lock"]
+
+
+def poller(reader: Any) -> Callable[[], object]:
+    """Connection.poll() makes a selector for each call, which costs more than reading a small result."""
+    if has_green_threads():
+        return functools.partial(reader.poll, RECHECK_SECONDS)
+    readable = select.poll()
+    readable.register(reader, select.POLLIN)
+    return functools.partial(readable.poll, RECHECK_SECONDS * 1000)
 
 
 def adapter_of(reader: object) -> Any:
@@ -296,7 +308,7 @@ def report_losses(module: Any, kind: type[ExecutorAdapter]) -> None:
     def shutdown_and_report(self: Any, *args: object, **kwargs: object) -> None:
         shutdown(self, *args, **kwargs)
         loss = vars(self).get("_mos_loss")
-        if loss and loss.error and not loss.is_known:
+        if loss and loss.error and not (loss.is_known or loss.has_futures):
             loss.on_raised()
             raise module.BrokenProcessPool(*loss.error.args)
 

@@ -9,23 +9,44 @@ import threading
 
 from _mos_warden import hook, tell_user
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
 STATUS = 1
 recorded: list[Loss] = []
 
 
 class Loss:
-    """Each executor has one. It gets an error if a worker is lost while no task is pending."""
+    """Each executor has one. It gets an error if a worker is lost."""
 
     def __init__(self) -> None:
         self.error: Exception | None = None
         # Whether an exception has told the program.
         self.is_known = False
+        # Whether tasks were pending, so that their futures have the error.
+        self.has_futures = False
+
+    def watch(self, futures: list[Any]) -> None:
+        """Call before these futures fail. The program knows of the loss once it has read one's exception."""
+
+        def get(future: object) -> object:
+            if (error := vars(future)["_exception"]) is not None:
+                self.on_raised()
+            return error
+
+        watched = property(get, lambda it, error: vars(it).update(_exception=error))
+        if futures:
+            cls, self.has_futures = type(futures[0]), True
+            subclass = type(cls.__name__, (cls,), {"_exception": watched})
+            for future in futures:
+                future.__class__ = subclass
 
     def record(self, error: Exception) -> None:
         self.error = error
         recorded.append(self)
         # Python 3.8 shuts executors down in an exit handler, and runs none that is added then.
-        if sys.version_info < (3, 9) and not threading.main_thread().is_alive():  # noqa: UP036
+        if sys.version_info < (3, 9) and not threading.main_thread().is_alive():
             fail_at_exit()
         else:
             atexit.register(fail_at_exit)
@@ -33,7 +54,8 @@ class Loss:
     def on_raised(self) -> None:
         """Python ignores the exceptions of exit handlers."""
         thread = threading.current_thread()
-        self.is_known |= thread is not threading.main_thread() or thread.is_alive()
+        if thread is not threading.main_thread() or thread.is_alive():
+            self.is_known = True
 
 
 def report() -> int:

@@ -142,6 +142,16 @@ fn a_loss_fails_a_program_that_leaves_its_executor_open() {
 }
 
 #[test]
+fn a_loss_fails_a_program_that_reads_none_of_the_failed_futures() {
+    run(r#"
+        job() { timeout 120 mosrun --workers=2 -L -h --no-survive $python $data/replaced.py $1 >out 2>said; }
+        job read_futures || fail "$(cat out said)"
+        job unread_futures
+        [ $? = 1 ] && [ -d finished ] && grep -q 'output may be missing' said || fail "$(cat out said)"
+    "#);
+}
+
+#[test]
 fn an_executor_ends_after_a_loss_although_large_tasks_wait() {
     run("[ -x /usr/bin/python3 ] && python=/usr/bin/python3; replaced loss_before_large_tasks");
 }

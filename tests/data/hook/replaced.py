@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
+from contextlib import suppress
 from functools import partial
 
 FORK, SPAWN = map(multiprocessing.get_context, ["fork", "spawn"])
@@ -224,6 +225,25 @@ def unclosed_loky():
     from joblib.externals import loky
 
     leave_open(partial(loky.ProcessPoolExecutor, 1, context=SPAWN))
+
+
+def unread_futures():
+    """Only the futures have the error, and the program drops them."""
+    with ProcessPoolExecutor(1, SPAWN) as executor:
+        executor.submit(lose_once)
+        executor.submit(print, "missing")
+        after_loss(int)
+    os.mkdir("finished")
+
+
+def read_futures():
+    """A program that has seen the error decides what follows, even after shutdown()."""
+    for read in "result", "exception":
+        with ProcessPoolExecutor(1, SPAWN) as executor:
+            future = executor.submit(lose_once)
+            after_loss(int)
+        with suppress(BrokenExecutor):
+            assert isinstance(getattr(future, read)(), BrokenExecutor)
 
 
 def loss_before_large_tasks():
