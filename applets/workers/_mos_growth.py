@@ -83,12 +83,12 @@ def of_processes(size: int) -> Growth:
 class ThreadGrowth(Growth):
     """All threads share one node's memory, so they start only if the pool is stuck."""
 
-    def __init__(self, size: counts.DefaultThreads) -> None:
+    def __init__(self, size: counts.DefaultThreads, threads: object) -> None:
         super().__init__(size, min(size.threads, size))
         self.native = max(min(size.native, size), self.allowed)
         # The threads that the warden's rule allows. Only that rule can exceed the native size.
         self.granted = self.allowed
-        self.busy_step, self.max_kb, self.sleep = 1, 0, Sleep()
+        self.busy_step, self.max_kb, self.sleep = 1, 0, Sleep(threads)
 
     def check(self, finished: int, has_backlog: bool) -> None:
         if self.timeout is None or finished != self.finished:

@@ -57,7 +57,7 @@ class ThreadPoolAdapter:
 
     def __init__(self, pool: Any, growth: Any) -> None:
         self.growth, self.submitted, self.finished = growth, 0, 0
-        self.list = pool._pool = Workers()
+        self.list = pool._pool
         self.list.adapter, pool._processes = self, growth.size
         put, get, notifier = pool._quick_put, pool._quick_get, pool._change_notifier
         notifier._mos_growth = growth
@@ -220,6 +220,7 @@ def create(pool: Any, init: Callable[[], None]) -> None:
         """The pool has its queues by now, but no thread."""
         del pool._repopulate_pool
         if hasattr(pool._inqueue, "_reader"):
+            pool._pool = Workers()
             supervisor = PoolAdapter(pool).supervisor
             try:
                 pool._repopulate_pool()
@@ -231,7 +232,8 @@ def create(pool: Any, init: Callable[[], None]) -> None:
             supervisor.resume()
             return
         if isinstance(pool._processes, DefaultThreads):
-            ThreadPoolAdapter(pool, ThreadGrowth(pool._processes))
+            pool._pool = Workers()
+            ThreadPoolAdapter(pool, ThreadGrowth(pool._processes, pool._pool))
         pool._repopulate_pool()
 
     pool._repopulate_pool = populate

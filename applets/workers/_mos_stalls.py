@@ -1,21 +1,50 @@
 """Finds out quickly whether the threads of a pool are all asleep, as they are if they wait for each other.
 
-Only this process counts, so neither a busy child nor a loaded node hides such a pool.
+Only its threads and those that they have started count, so no other thread or process hides such a pool.
 """
 
 from __future__ import annotations
 
+import functools
 import os
 import threading
 from contextlib import suppress
 from time import clock_gettime, monotonic, process_time
+from weakref import WeakKeyDictionary
 
 import _mos_queues as queues
 import _mos_warden as warden
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
 # A pool is asleep after this many windows in a row, in each of which it has used less than this share of a CPU.
 WINDOWS, WINDOW_SECONDS, MAX_SHARE = 2, 0.2, 0.1
 SYS_FUTEX = b"202"
+# A timer may start its successor for ever.
+MAX_ANCESTORS = 8
+# For each thread, the ID of the thread that has started it, and of that one's ancestors.
+ancestors: WeakKeyDictionary[Any, tuple[int, ...]] = WeakKeyDictionary()
+
+
+@functools.lru_cache(None)
+def note_ancestors() -> None:
+    start, running = threading.Thread.start, vars(threading).get("_active", {})
+
+    @functools.wraps(start)
+    def start_and_note(self: threading.Thread) -> None:
+        # current_thread() would register a thread that the module does not know.
+        if starter := running.get(threading.get_ident()):
+            ancestors[self] = lineage(starter)[:MAX_ANCESTORS]
+        start(self)
+
+    setattr(threading.Thread, "start", start_and_note)  # noqa: B010
+
+
+def lineage(thread: Any) -> tuple[int, ...]:
+    """Its ID, which is 0 until it runs, and those of its ancestors."""
+    return (getattr(thread, "native_id", None) or 0, *ancestors.get(thread, ()))
 
 
 def thread_time(tid: int) -> float | None:
@@ -43,24 +72,31 @@ def has_children() -> bool:
 class Sleep:
     """One thread calls the methods."""
 
-    def __init__(self) -> None:
-        older = [getattr(it, "native_id", None) for it in threading.enumerate()]
-        # The CPU time of each thread that is older than the pool, and so does not work for it. After a
-        # fork, the main thread may have a stale ID.
-        self.others = {it: 0.0 for it in [os.getpid(), *older] if it}
-        self.windows = 0
+    def __init__(self, threads: Any) -> None:
+        """threads is the pool's own list or set."""
+        note_ancestors()
+        self.threads, self.windows = threads, 0
         # When the current window began, if there is one.
         self.began_at: float | None = None
-        self.used = 0.0
+        # The CPU time of the process, and of each thread that does not work for the pool.
+        self.total = 0.0
+        self.others: dict[int, float] = {}
 
     def reset(self) -> None:
         self.began_at, self.windows = None, 0
 
-    def cpu_time(self) -> float:
-        """The time of the pool's threads, and of any that they may have started."""
-        for tid in [*self.others]:
-            self.others[tid] = thread_time(tid) or self.others[tid]
-        return process_time() - sum(self.others.values())
+    def take_cpu_time(self) -> float:
+        """What the pool has used since the last call. That includes all threads of native libraries."""
+        own = {lineage(it)[0] for it in self.threads.copy()} - {0}
+        lineages = map(lineage, threading.enumerate())
+        # After a fork, the main thread may have a stale ID.
+        tids = {os.getpid(), *(it[0] for it in lineages if own.isdisjoint(it))} - {0}
+        others = {it: time for it in tids if (time := thread_time(it)) is not None}
+        total = process_time()
+        used = total - self.total
+        used -= sum(time - self.others.get(it, time) for it, time in others.items())
+        self.total, self.others = total, others
+        return used
 
     def time_left(self) -> float:
         return max((self.began_at or 0) + WINDOW_SECONDS - monotonic(), 0)
@@ -69,10 +105,10 @@ class Sleep:
         """Call while none of the pool's tasks finishes, and again within time_left()."""
         if self.began_at and self.time_left():
             return False
-        now, used = monotonic(), self.cpu_time()
-        is_idle = self.began_at and used - self.used < MAX_SHARE * (now - self.began_at)
+        now, used = monotonic(), self.take_cpu_time()
+        is_idle = self.began_at and used < MAX_SHARE * (now - self.began_at)
         self.windows = self.windows + 1 if is_idle else 0
-        self.began_at, self.used = now, used
+        self.began_at = now
         if self.windows < WINDOWS:
             return False
         warden.tell_host(warden.PAUSE)
@@ -81,7 +117,7 @@ class Sleep:
         except OSError:  # There is no /proc.
             is_working = False
         warden.tell_host(warden.RESUME)
-        self.used = self.cpu_time()
+        self.take_cpu_time()
         return not is_working
 
     def is_working(self, size: int) -> bool:

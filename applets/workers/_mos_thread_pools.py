@@ -41,8 +41,8 @@ class Threads(set):  # type: ignore[type-arg]
 class Watcher:
     """While tasks wait, it has a thread, which threading.enumerate() does not list."""
 
-    def __init__(self, size: DefaultThreads) -> None:
-        self.growth = ThreadGrowth(size)
+    def __init__(self, size: DefaultThreads, threads: Threads) -> None:
+        self.growth = ThreadGrowth(size, threads)
         self.unfinished = self.finished = 0
         # A finalizer or signal handler may submit a task.
         self.lock = _thread.RLock()
@@ -95,8 +95,9 @@ def add_thread(executor: Any) -> bool:
 def create(executor: Any, init: Callable[[], None]) -> None:
     init()
     if isinstance(executor._max_workers, DefaultThreads):
-        watcher = executor._mos_watcher = Watcher(executor._max_workers)
-        executor._max_workers, executor._threads = watcher.growth.allowed, Threads()
+        executor._threads = Threads()
+        executor._mos_watcher = Watcher(executor._max_workers, executor._threads)
+        executor._max_workers = executor._mos_watcher.growth.allowed
 
 
 def install(module: ModuleType) -> None:

@@ -65,6 +65,11 @@ def spin_until(future):
         pass
 
 
+def spin_in_new_thread(future):
+    with ThreadPoolExecutor(1) as other:
+        other.submit(spin_until, future)
+
+
 def beside_busy_work():
     ThreadPoolExecutor().shutdown()
     child = subprocess.Popen(["sh", "-c", "while :; do :; done"])
@@ -76,6 +81,7 @@ def beside_busy_work():
         child.wait()
     with without_warden():
         meet_in_threads(spin_until)
+        meet_in_threads(spin_in_new_thread)
 
 
 def compute_for(seconds):
@@ -90,9 +96,15 @@ def run_command(seconds):
     return threading.get_ident()
 
 
+def compute_in_thread(seconds):
+    with ThreadPoolExecutor(1) as inner:
+        inner.submit(compute_for, seconds)
+    return threading.get_ident()
+
+
 def working_threads():
-    """A pool does not grow while its threads compute, or wait for their commands."""
-    for task in compute_for, run_command:
+    """A pool does not grow while its threads compute, or wait for their own commands or busy threads."""
+    for task in compute_for, run_command, compute_in_thread:
         with ThreadPoolExecutor() as pool, without_warden():
             size = pool._max_workers
             futures = [pool.submit(task, 1.2 * (it < size)) for it in range(N)]
