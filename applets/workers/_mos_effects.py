@@ -253,7 +253,9 @@ class WriteLookup:
         if id(stream) in own_streams:
             own_streams[id(stream)] = True
         if self.own is None:  # After an AttributeError, Python tries __getattr__().
-            return super(self.cls, cls if stream is None else stream).write
+            owner: Any = cls if stream is None else stream
+            inherited: Any = super(self.cls, owner)
+            return inherited.write
         bind = getattr(type(self.own), "__get__", None)
         return bind(self.own, stream, cls) if bind else self.own
 

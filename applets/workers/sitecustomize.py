@@ -400,7 +400,7 @@ def read_modules_directly():
                 pass
             finally:
                 close(fd)
-        return get_data(self, path)
+        return bytes(get_data(self, path))
 
     external.SourceFileLoader.get_data = read_file
 
