@@ -202,13 +202,22 @@ fn a_copy_loop_continues_after_its_last_batch() {
 }
 
 #[test]
+fn a_journal_stays_near_the_size_of_the_memory_that_it_saves() {
+    let data = source("recovery");
+    let text = format!("data={data:?} option=--survive seconds=0 rounds=1; . $data/churn.sh");
+    playground(3, &text);
+}
+
+#[test]
 fn the_summary_has_the_bytes_and_the_protected_share() {
     let text = r#"
         count='$sum += $_ for 1 .. 3e6; mkdir "effect"; rmdir "effect"'
         mosrun --survive -L -2 --summary perl -e "$count" 2>errors
         grep -E "recovery: (9.|100)% of the remote CPU time was protected, for [0-9.]* MB" errors || fail "$(cat errors)"
         (ulimit -f 9999; mosrun --workers -h --summary=json mosrun -L -2 perl -e "mkdir 'first'; $count" 2>errors)
-        grep '"recovery":{"bytes":0,"protected_share":0.[0-4]' errors || fail "$(cat errors)"
+        grep '"recovery":{"bytes":0,"protected_share":0.[0-4].*"journals":null' errors || fail "$(cat errors)"
+        mosrun --survive -L -2 --summary=json perl -e "$count" 2>errors
+        grep '"journals":{"peak_bytes":[1-9][0-9]*,"directories":\["'"$(pwd -P)"'"]}' errors || fail "$(cat errors)"
         "#;
     playground(2, &script(text));
 }

@@ -11,14 +11,18 @@ use crate::image::store::journal::{Cost, Mode, Point, Writer};
 use crate::image::transfer::copier::changes::Changes;
 use crate::migrate::deputy::journal::Records;
 use crate::migrate::tracee;
+use crate::sys::abi::PAGE;
 use crate::sys::ids::Fd;
 use crate::sys::stub::stage::journal::FIRST_RECORD;
 use crate::wire::channel::{INLINE_IN, PARKING};
-use crate::wire::warden::JournalMayGrow;
+use crate::wire::warden::{CompactJournal, JournalMayGrow};
 
 const MAX_REQUEST: usize = (PARKING - INLINE_IN) as usize;
-/// The log starts anew when it exceeds this size plus this multiple of the memory that it holds.
-const MIN_LIMIT: u64 = 32 << 20;
+/// Home compacts the records when the superseded ones exceed this size plus half of the others.
+const MIN_SUPERSEDED: u64 = 1 << 20;
+/// If home does not, the log starts anew when it exceeds this size plus this multiple of the memory
+/// that it holds. It waits for the budget until it has twice that.
+const MIN_LIMIT: u64 = 8 << 20;
 const LIMIT_FACTOR: u64 = 2;
 /// The free space at home is checked each time that this much has been written.
 const SPACE_INTERVAL: u64 = 2 << 20;
@@ -50,6 +54,10 @@ pub struct Log {
     written: Range,
     committed: Range,
     check_space_at: u64,
+    /// The space that the writer's records take at home, once the last accepted compaction has ended.
+    stored: u64,
+    /// The value of `stored` from which a compaction may be requested again.
+    compact_at: u64,
     /// The pages of which the writer has a version, and those of them that have not been dirtied since.
     known: Vec<Range>,
     clean: Vec<Range>,
@@ -62,6 +70,8 @@ pub struct Log {
 impl Log {
     /// The records before `end` stay valid until the first point is complete.
     pub fn new(fd: Fd, end: u64, is_detached: bool) -> io::Result<Log> {
+        // A compaction replaces the first header, which is atomic only within a page.
+        let end = end.next_multiple_of(PAGE);
         Ok(Log {
             fd,
             is_detached,
@@ -69,6 +79,8 @@ impl Log {
             written: (end, end),
             committed: (FIRST_RECORD, end),
             check_space_at: end,
+            stored: 0,
+            compact_at: 0,
             known: Vec::new(),
             clean: Vec::new(),
             queue: Vec::new(),
@@ -101,14 +113,16 @@ impl Log {
         self.committed.1 > self.written.0
     }
 
-    /// Call before the queue is saved. Starts anew if the journal has grown too long, and that is affordable.
+    /// Call before the queue is saved. Starts anew if the journal has grown too long.
     pub fn prepare(&mut self, current: &mut Current, account: &mut Account) -> io::Result<()> {
         let all = Pending {
             new: self.size,
             changed: 0,
         };
-        if total(&[self.written]) > MIN_LIMIT + LIMIT_FACTOR * self.size
-            && account.affords(current, account.budget.estimate(all, account.is_paused()))?
+        let limit = MIN_LIMIT + LIMIT_FACTOR * self.size;
+        if self.stored > 2 * limit
+            || self.stored > limit
+                && account.affords(current, account.budget.estimate(all, account.is_paused()))?
         {
             self.restart(current)?;
         }
@@ -142,7 +156,7 @@ impl Log {
                 return Err(PointError::TooExpensive);
             }
         }
-        self.writer.add_point(point);
+        let reserved = self.add_point(current, account, point)?;
         self.send_down_to(MAX_REQUEST, current, account)?;
         // A guest that has been killed appears to have no memory.
         tracee::regs(current.tid().0)?;
@@ -152,7 +166,46 @@ impl Log {
         (self.committed, self.is_detached) = (self.written, false);
         // The next point chooses anew.
         self.writer.compresses = false;
-        Ok(self.free(current, obsolete)?)
+        self.free(current, obsolete)?;
+        Ok(reserved.map_or(Ok(()), |len| self.compact(current, len))?)
+    }
+
+    /// Returns the length of the space that follows the point, if a compaction is due.
+    fn add_point(
+        &mut self,
+        current: &mut Current,
+        account: &mut Account,
+        point: Point,
+    ) -> Result<Option<u64>, PointError> {
+        let saved = total(&point.saved);
+        let needed = self.writer.compacted_len(saved);
+        let limit = self.compact_at.max(needed + needed / 2 + MIN_SUPERSEDED);
+        let is_due = account.budget.has_job == Some(true)
+            && self.stored + self.writer.output.len() as u64 > limit;
+        if !is_due {
+            self.writer.add_point(point);
+            return Ok(None);
+        }
+        self.writer.retain(&point.saved);
+        self.writer.add_point(point);
+        let len = self.writer.compacted_len(saved);
+        self.writer.reserve(len);
+        self.send_down_to(0, current, account)?;
+        self.written.1 += len;
+        self.check_space_at += len;
+        self.writer.reserve(0);
+        Ok(Some(len))
+    }
+
+    /// Has the warden compact the committed records, which end with a space of `len` bytes.
+    fn compact(&mut self, current: &mut Current, len: u64) -> io::Result<()> {
+        match current.deputy().call_warden(CompactJournal(len))? {
+            Ok(true) => (self.stored, self.compact_at) = (len, 0),
+            Ok(false) => self.compact_at = self.stored + MIN_SUPERSEDED,
+            // The warden is of an earlier release, or is being restarted.
+            Err(_) => self.compact_at = self.stored + MIN_LIMIT / 2,
+        }
+        Ok(())
     }
 
     /// Saves the next part of the queue. A process that `is_running` may have unmapped it.
@@ -283,6 +336,7 @@ impl Log {
         let fd = if self.is_detached { self.fd } else { Fd(0) };
         let offset = self.written.1;
         self.written.1 += records.len();
+        self.stored += records.len();
         let stored = current.deputy().append(fd, records, offset, start)?;
         stored.map_err(|error| match error.raw_os_error() {
             Some(libc::ECANCELED) => PointError::Failed(error),

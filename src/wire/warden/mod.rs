@@ -101,6 +101,8 @@ requests! {
     /// `roles` are those of `tasks::ROLES` that the host knows.
     "mosprotect", 0, PLAIN => GetProtection(roles: i64 = ARG) -> Protection;
     "mosspace", 0, PLAIN => JournalMayGrow(fd: Fd = ARG) -> bool;
+    /// The committed records end with a space of this length. False if they will not be compacted.
+    "moscompact", 0, HOLD => CompactJournal(len: u64 = ARG) -> bool;
     /// Whether home has memory for the process.
     "mosfits", 0, PLAIN => FitsAtHome -> bool;
     /// Whether home supports `journal::Effect::Fork`.

@@ -57,6 +57,7 @@ const GOLDEN: &[(Request, &str, u64, u64, u64, bool)] = &[
     (CreateJournal, "mosjournal", 0, 0, 0, true),
     (GetProtection(ROLES), "mosprotect", 0, 0x300, 0, false),
     (JournalMayGrow(FD), "mosspace", 0, 5, 0, false),
+    (CompactJournal(1 << 40), "moscompact", 0, 1 << 40, 0, true),
     (FitsAtHome, "mosfits", 0, 0, 0, false),
     (RecoversForks, "mosforks", 0, 0, 0, false),
     (IsFollowed(FD, true, false), "mosfollowed", 0o101, 5, 0, true),

@@ -3,6 +3,7 @@
 use std::io;
 
 use crate::home::mover::inject::stubs;
+use crate::image::format::ranges::Range;
 use crate::sys::mem;
 use crate::sys::stub;
 use crate::sys::stub::stage::journal::{self, JOURNALED};
@@ -13,6 +14,8 @@ pub(in crate::home) struct Protection {
     renews: u64,
     /// The fd of its journal.
     pub journal: u64,
+    /// The file offsets of its committed records.
+    pub records: Range,
     /// The memory that the process needs, in bytes.
     pub size: u64,
     /// A recovery will have to truncate files.
@@ -28,6 +31,7 @@ impl Protection {
             decided: read(stub::DECIDED)? as u32,
             renews: read(journal::RENEWS)?,
             journal: read(journal::FD)?,
+            records: (read(journal::START)?, read(journal::END)?),
             size: read(journal::SIZE)?,
             has_appended: read(journal::APPENDED)? != 0,
         })

@@ -81,6 +81,7 @@ impl Warden {
         self.pins.forget(pid);
         self.holds.forget(pid);
         self.journals.forget(pid);
+        self.summarize(|it| it.journals.forget(pid));
         self.returns.forget(pid);
         self.pool_workers.forget(pid);
         self.survivors.forget(pid);

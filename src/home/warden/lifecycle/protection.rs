@@ -12,7 +12,7 @@ use crate::home::warden::outage::tell_user;
 use crate::home::warden::placement::Renewal;
 use crate::home::warden::tree::Request;
 use crate::image::store::journal;
-use crate::sys::ids::Pid;
+use crate::sys::ids::{Fd, Pid};
 use crate::sys::{locks, process, procfs, tracked};
 use crate::wire::control::Target;
 use crate::wire::events::{Change, Event};
@@ -45,6 +45,7 @@ impl Warden {
                 self.point_budget.cpu_delay(wait_ns, timeslices).as_micros() as u64
             }
             ReportUsage(usage) => {
+                self.summarize(|it| it.journals.measure(pid));
                 let summary = self.summary.as_mut().filter(|it| it.is_explicit());
                 summary.map(|it| it.protection.add(usage)).is_some().pack()
             }
@@ -53,11 +54,8 @@ impl Warden {
                 flags.map_or(-1, i64::from).pack()
             }
             IsJobTerminal(id) => self.tree.stderr().is_terminal_session(id as i32).pack(),
-            JournalMayGrow(fd) => {
-                let room = || self.memory.room(&self.tree, pid);
-                let may_grow = self.journals.may_grow(pid, fd.arg(), room);
-                may_grow.unwrap_or(true).pack()
-            }
+            JournalMayGrow(fd) => self.may_journal_grow(pid, fd).pack(),
+            CompactJournal(len) => self.compact_journal(pid, len).pack(),
             FitsAtHome => Protection::of(pid.0)
                 .is_some_and(|it| self.has_ample_room(pid, it.size))
                 .pack(),
@@ -68,6 +66,30 @@ impl Warden {
             }
             _ => return None,
         })
+    }
+
+    fn may_journal_grow(&mut self, pid: Pid, fd: Fd) -> bool {
+        if let Some(summary) = self.summary.as_mut().filter(|it| it.is_explicit()) {
+            summary.journals.on_use(pid, fd);
+        }
+        let room = || self.memory.room(&self.tree, pid);
+        self.journals.may_grow(pid, fd.arg(), room).unwrap_or(true)
+    }
+
+    fn compact_journal(&mut self, pid: Pid, len: u64) -> bool {
+        let Some(protection) = Protection::of(pid.0).filter(|it| it.has_point()) else {
+            return false;
+        };
+        // A mover may be reading the journal.
+        if self.recoveries.is_pending(pid)
+            || self.movers.holds(pid)
+            || !self.may_journal_grow(pid, Fd::from_arg(protection.journal))
+        {
+            return false;
+        }
+        (self.journals.compact(pid, protection, len))
+            .inspect_err(|error| log::info!("cannot compact the journal of process {pid}: {error}"))
+            .unwrap_or(false)
     }
 
     pub(crate) fn check_journals(&mut self) {

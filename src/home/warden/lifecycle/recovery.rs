@@ -112,6 +112,7 @@ impl Warden {
         };
         // The mover must not block on pages that were about to be stashed.
         self.readers.release(pid);
+        self.journals.compactor.cancel(pid);
         let job = RecoveryJob {
             process: OutJob {
                 executes: false,

@@ -14,9 +14,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rustix::fs::{FallocateFlags, fallocate};
+use rustix::process::{Resource, getrlimit};
 
 use super::Room;
+use super::compactor::Compactor;
+use crate::home::mover::recovery::Protection;
 use crate::home::warden::tree::next_scan;
+use crate::image::store::journal::Compaction;
 use crate::sys::ids::Pid;
 use crate::sys::stub::stage::journal::FIRST_RECORD;
 use crate::sys::{limits, nameless, procfs, tracked};
@@ -56,11 +60,12 @@ impl Journal {
     }
 }
 
-/// The journals that are in memory.
 #[derive(Default)]
 pub(crate) struct Journals {
+    /// The journals that are in memory.
     all: HashMap<Pid, Journal>,
     check_at: Option<Instant>,
+    pub compactor: Compactor,
 }
 
 impl Journals {
@@ -123,6 +128,20 @@ impl Journals {
             && room.free > low_mark(room) * 3 / 2)
     }
 
+    /// Answers a request for a compaction, which needs up to `len` bytes.
+    pub fn compact(&self, pid: Pid, protection: Protection, len: u64) -> io::Result<bool> {
+        let fd = protection.journal as i32;
+        let file = File::from(tracked::copy_of_descriptor(pid.0, fd)?);
+        // A process may have raised the limit that its warden has too.
+        if getrlimit(Resource::Fsize).current.is_some()
+            || nameless::room(&file).is_some_and(|free| free / 2 < len)
+        {
+            return Ok(false);
+        }
+        let compaction = Compaction::new(file, protection.records, len)?;
+        self.compactor.submit(pid, compaction)
+    }
+
     fn measure(&mut self) {
         self.all.retain(|pid, journal| {
             let status = journal.open(*pid).and_then(|it| it.metadata().ok());
@@ -177,6 +196,7 @@ impl Journals {
 
     pub fn forget(&mut self, pid: Pid) {
         self.all.remove(&pid);
+        self.compactor.cancel(pid);
     }
 }
 

@@ -4,6 +4,7 @@
 //! their offers and their requests for space.
 
 mod account;
+mod compactor;
 mod journals;
 mod pressure;
 mod returns;

@@ -10,6 +10,7 @@ mod document;
 mod home_time;
 mod hook;
 mod idle;
+mod journals;
 mod labels;
 mod live;
 mod memory;
@@ -34,6 +35,7 @@ use std::time::{Duration, Instant};
 
 use self::document::Writer;
 use self::home_time::{HomeTime, Reading};
+use self::journals::JournalSizes;
 use self::labels::Labels;
 use self::live::Live;
 use self::memory::MemoryUse;
@@ -91,6 +93,7 @@ pub struct Summary {
     samples: usize,
     pub traffic: Traffic,
     pub protection: ProtectionTotals,
+    pub journals: JournalSizes,
     migrations: u64,
     notes: Vec<String>,
     pub repeated_tasks: u64,
@@ -145,6 +148,7 @@ impl Summary {
             samples: 0,
             traffic: Traffic::new(),
             protection: ProtectionTotals::default(),
+            journals: JournalSizes::default(),
             migrations: 0,
             notes: Vec::new(),
             repeated_tasks: 0,

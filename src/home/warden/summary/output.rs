@@ -95,6 +95,7 @@ impl Summary {
             bytes_received: traffic.received,
             bytes_read_directly: self.traffic.direct_bytes(),
             recovery: self.protection.report(),
+            journals: self.journals.report(),
             obstacle: obstacle::choose(&facts),
             notes: self.notes.clone(),
             repeated_tasks: self.repeated_tasks,

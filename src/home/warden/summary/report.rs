@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use super::journals::JournalReport;
 use super::labels::Label;
 use super::obstacle::Obstacle;
 use super::overhead::Overhead;
@@ -26,6 +27,7 @@ pub struct Report {
     pub bytes_received: u64,
     pub bytes_read_directly: u64,
     pub recovery: Option<ProtectionReport>,
+    pub journals: Option<JournalReport>,
     pub obstacle: Option<Obstacle>,
     pub notes: Vec<String>,
     pub repeated_tasks: u64,
@@ -168,6 +170,9 @@ impl fmt::Display for Report {
         }
         if let Some(recovery) = &self.recovery {
             line("recovery:", &recovery.to_string())?;
+        }
+        if let Some(journals) = &self.journals {
+            line("journals:", &journals.to_string())?;
         }
         match &self.obstacle {
             Some(it) => line("obstacle:", &it.cause).and_then(|()| line("remedy:", it.remedy))?,

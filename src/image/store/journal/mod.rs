@@ -1,5 +1,6 @@
 //! The journal of a protected process.
 
+mod compaction;
 mod records;
 
 use std::fs::File;
@@ -8,6 +9,7 @@ use std::os::unix::fs::FileExt;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::compaction::Compaction;
 pub(crate) use self::records::{Reader, Writer};
 use crate::image::Meta;
 use crate::image::format::ranges::{self, Range};

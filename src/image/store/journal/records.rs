@@ -4,32 +4,35 @@
 //! page     address:u64       lines:u64    64 bytes for each bit set in `lines`
 //! block    2:u64             len:u64      `len` bytes: page records, compressed
 //! extent   address + 4:u64   len:u64      `len` bytes: whole pages
+//! skip     2^61 + 4:u64      len:u64      `len` bytes that mean nothing, for `compaction`
 //! ```
 //!
 //! If bit 0 of a page's address is set, the record applies to a page of zeros, and otherwise to the
 //! page's previous contents. The [`Point`] itself is stored as pages at an impossible address, so that
-//! only its changes are sent too. Movers up to f1c443a3 know only page records.
+//! only its changes are sent too. Movers up to f1c443a3 know only page records. Those up to
+//! 38ef7f4f take a skip record for an extent that no point needs.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 
 use super::{Point, damaged, with_length};
 use crate::image::Area;
 use crate::image::format::digest::{Digest, Key};
-use crate::image::format::ranges::Range;
+use crate::image::format::ranges::{Range, holds};
 use crate::sys::mem::word64;
 use crate::wire::codec;
 use crate::wire::compression::{Compressor, decompress};
 
-const PAGE: usize = 4096;
+pub(super) const PAGE: usize = 4096;
 const LINE: usize = PAGE / 64;
-const HEADER: usize = 16;
+pub(super) const HEADER: usize = 16;
 const FROM_ZEROS: u64 = 1;
 const BLOCK: u64 = 2;
 const EXTENT: u64 = 4;
+const SKIP: u64 = 1 << 61 | EXTENT;
 const POINT_ADDRESS: u64 = 1 << 62;
 /// How many pages a writer keeps in order to find their changed lines.
 const MAX_COPIES: usize = 8192;
@@ -39,6 +42,7 @@ const MIN_BLOCK_LEN: usize = 4 << 10;
 /// After a block that does not shrink, this many are stored as they are.
 const SKIPPED_BLOCKS: u32 = 7;
 const CACHED_BLOCKS: usize = 64;
+const WINDOW_LEN: u64 = 64 << 10;
 
 type Page = [u8; PAGE];
 
@@ -101,7 +105,7 @@ impl Writer {
         };
         let digest = self.key.digests(page).next().expect("a whole page");
         if previous != Some(digest) {
-            encode(address | FROM_ZEROS, &[0; PAGE], page, &mut self.block);
+            encode_whole(address, page, &mut self.block);
         }
         let known = if previous.is_some() && self.copies < MAX_COPIES {
             self.copies += 1;
@@ -135,6 +139,29 @@ impl Writer {
         self.end_block();
     }
 
+    /// Forgets the pages that a compaction after the next point omits.
+    pub fn retain(&mut self, saved: &[Range]) {
+        let is_kept = |address| address >= POINT_ADDRESS || holds(saved, address, address + 1);
+        self.pages.retain(|address, _| is_kept(*address));
+        let is_copy = |known: &&Known| matches!(known, Known::Copy(_));
+        self.copies = self.pages.values().filter(is_copy).count();
+    }
+
+    /// The most that a compaction writes if the last point has `saved` bytes of memory.
+    pub fn compacted_len(&self, saved: u64) -> u64 {
+        let addresses = (POINT_ADDRESS..).step_by(PAGE);
+        let point_pages = addresses.take_while(|it| self.pages.contains_key(it));
+        let pages = saved / PAGE as u64 + point_pages.count() as u64;
+        (pages * (HEADER + PAGE) as u64 + HEADER as u64).next_multiple_of(PAGE as u64)
+    }
+
+    /// Adds a skip record. The caller leaves `len` bytes unwritten after `output`, and then adds an
+    /// empty one, which can be committed.
+    pub fn reserve(&mut self, len: u64) {
+        self.end_block();
+        self.output.extend(skip_header(len));
+    }
+
     fn end_block(&mut self) {
         if self.compresses && self.block.len() >= MIN_BLOCK_LEN {
             if self.blocks_to_skip > 0 {
@@ -157,6 +184,14 @@ fn header(first: u64, second: u64) -> [u8; HEADER] {
     (u128::from(second) << 64 | u128::from(first)).to_le_bytes()
 }
 
+pub(super) fn skip_header(len: u64) -> [u8; HEADER] {
+    header(SKIP, len)
+}
+
+pub(super) fn encode_whole(address: u64, page: &[u8], output: &mut Vec<u8>) {
+    encode(address | FROM_ZEROS, &[0; PAGE], page, output);
+}
+
 fn encode(address: u64, old: &[u8], new: &[u8], output: &mut Vec<u8>) {
     let (start, mut lines) = (output.len(), 0u64);
     output.extend_from_slice(&[0; HEADER]);
@@ -167,6 +202,13 @@ fn encode(address: u64, old: &[u8], new: &[u8], output: &mut Vec<u8>) {
         }
     }
     output[start..start + HEADER].copy_from_slice(&header(address, lines));
+}
+
+fn apply(page: &mut Page, mut mask: u64, lines: &[u8]) {
+    for line in lines.chunks(LINE) {
+        page[mask.trailing_zeros() as usize * LINE..][..LINE].copy_from_slice(line);
+        mask &= mask - 1;
+    }
 }
 
 /// The file offset and length of compressed data.
@@ -192,6 +234,28 @@ enum Source {
     Contents(Box<Page>),
 }
 
+/// Reads ahead, without the file offset that all copies of the journal's fd share.
+#[derive(Default)]
+struct Window {
+    start: u64,
+    bytes: Vec<u8>,
+}
+
+impl Window {
+    /// `len` is at most that of a page, and the records stop at `end`.
+    fn read(&mut self, file: &File, (offset, end): Range, len: usize) -> io::Result<&[u8]> {
+        if offset + len as u64 > self.start + self.bytes.len() as u64 {
+            self.start = offset;
+            let size = end.saturating_sub(offset).min(WINDOW_LEN);
+            self.bytes.resize(size as usize, 0);
+            file.read_exact_at(&mut self.bytes, offset)?;
+        }
+        let rest = &self.bytes[(offset - self.start) as usize..];
+        rest.get(..len).ok_or_else(damaged)
+    }
+}
+
+/// It closes no copy of the file before it is dropped, since that would release a lock on it.
 pub(crate) struct Reader {
     file: File,
     index: HashMap<u64, Source>,
@@ -201,26 +265,25 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub fn new(file: File, (mut offset, end): Range) -> io::Result<Reader> {
-        let mut input = BufReader::new(file.try_clone()?);
         let mut reader = Reader {
             file,
             index: HashMap::new(),
             inflated: RefCell::default(),
         };
-        input.seek(SeekFrom::Start(offset))?;
+        let mut window = Window::default();
         while offset < end {
-            let mut header = [0; HEADER];
-            input.read_exact(&mut header)?;
-            offset += HEADER as u64;
-            let len = reader.add_record((word64(&header, 0), word64(&header, 8)), (offset, end))?;
-            input.seek_relative(len as i64)?;
-            offset += len;
+            offset += reader.add_record(&mut window, (offset, end))?;
         }
         Ok(reader)
     }
 
-    /// Returns the length of the data, which starts at `offset`.
-    fn add_record(&mut self, header: (u64, u64), (offset, end): Range) -> io::Result<u64> {
+    /// Returns the length of the record at `start`.
+    fn add_record(&mut self, window: &mut Window, (start, end): Range) -> io::Result<u64> {
+        let header = window.read(&self.file, (start, end), HEADER)?;
+        let (header, offset) = (
+            (word64(header, 0), word64(header, 8)),
+            start + HEADER as u64,
+        );
         let lines = |offset, mask| Lines {
             block: None,
             offset,
@@ -228,42 +291,54 @@ impl Reader {
         };
         match header {
             (address, mask) if address & (BLOCK | EXTENT) == 0 => {
-                self.add_page(address, lines(offset, mask))?;
-                return Ok(lines(offset, mask).len() as u64);
+                let lines = lines(offset, mask);
+                let data = window.read(&self.file, (offset, end), lines.len())?;
+                self.add_page(address, lines, data)?;
+                return Ok((HEADER + lines.len()) as u64);
             }
-            (_, len) if len > end.saturating_sub(offset) => return Err(damaged()),
+            (_, len) if len > end - offset => return Err(damaged()),
+            (SKIP, _) => {}
             (BLOCK, len) => self.add_block((offset, len as usize))?,
             (address, len) => {
                 for at in (0..len).step_by(PAGE) {
-                    let page = (address & !EXTENT).wrapping_add(at);
-                    self.add_page(page | FROM_ZEROS, lines(offset + at, !0))?;
+                    let page = (address & !(EXTENT | FROM_ZEROS)).wrapping_add(at);
+                    let source = Source::Record(lines(offset + at, !0));
+                    self.index.insert(page, source);
                 }
             }
         }
-        Ok(header.1)
+        Ok(HEADER as u64 + header.1)
     }
 
     fn add_block(&mut self, block: Block) -> io::Result<()> {
         let (records, mut offset) = (self.with_block(block, <[u8]>::to_vec)?, 0);
         while offset < records.len() {
             let header = records.get(offset..offset + HEADER).ok_or_else(damaged)?;
+            offset += HEADER;
             let lines = Lines {
                 block: Some(block),
-                offset: (offset + HEADER) as u64,
+                offset: offset as u64,
                 mask: word64(header, 8),
             };
-            self.add_page(word64(header, 0), lines)?;
-            offset += HEADER + lines.len();
+            let data = records.get(offset..offset + lines.len());
+            self.add_page(word64(header, 0), lines, data.ok_or_else(damaged)?)?;
+            offset += lines.len();
         }
         Ok(())
     }
 
-    fn add_page(&mut self, address: u64, lines: Lines) -> io::Result<()> {
-        let source = match address & FROM_ZEROS {
-            FROM_ZEROS => Source::Record(lines),
-            _ => Source::Contents(Box::new(self.apply(self.page(address)?, lines)?)),
-        };
-        self.index.insert(address & !FROM_ZEROS, source);
+    /// `data` has the contents of `lines`.
+    fn add_page(&mut self, address: u64, lines: Lines, data: &[u8]) -> io::Result<()> {
+        if address & FROM_ZEROS != 0 {
+            let source = Source::Record(lines);
+            self.index.insert(address & !FROM_ZEROS, source);
+        } else if let Some(Source::Contents(page)) = self.index.get_mut(&address) {
+            apply(page, lines.mask, data);
+        } else {
+            let mut page = Box::new(self.page(address)?);
+            apply(&mut page, lines.mask, data);
+            self.index.insert(address, Source::Contents(page));
+        }
         Ok(())
     }
 
@@ -287,7 +362,7 @@ impl Reader {
         Ok(result)
     }
 
-    fn apply(&self, mut page: Page, lines: Lines) -> io::Result<Page> {
+    fn read_whole(&self, lines: Lines) -> io::Result<Page> {
         let data = &mut [0; PAGE][..lines.len()];
         match lines.block {
             None => self.file.read_exact_at(data, lines.offset)?,
@@ -296,19 +371,22 @@ impl Reader {
                 rest.read_exact(data)
             })??,
         }
-        let mut mask = lines.mask;
-        for line in data.chunks(LINE) {
-            page[mask.trailing_zeros() as usize * LINE..][..LINE].copy_from_slice(line);
-            mask &= mask - 1;
-        }
+        let mut page = [0; PAGE];
+        apply(&mut page, lines.mask, data);
         Ok(page)
     }
 
     pub fn page(&self, address: u64) -> io::Result<Page> {
         match self.index.get(&address).ok_or_else(damaged)? {
-            Source::Record(lines) => self.apply([0; PAGE], *lines),
+            Source::Record(lines) => self.read_whole(*lines),
             Source::Contents(page) => Ok(**page),
         }
+    }
+
+    /// The addresses of the pages that hold the last point, or the end of a longer one before it.
+    pub(super) fn point_pages(&self) -> impl Iterator<Item = u64> {
+        let addresses = (POINT_ADDRESS..).step_by(PAGE);
+        addresses.take_while(|it| self.index.contains_key(it))
     }
 
     /// The last point.
