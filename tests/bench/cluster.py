@@ -165,6 +165,19 @@ class Cluster:
         for job in [self.start(f"mosmigrate --wait {pid} {server}") for pid, server in targets]:
             finish(job)
 
+    def survives_turn(self, job, delay):
+        """Whether a job answers a line of input if the first server's guests are killed `delay` seconds later."""
+        print(file=job.stdin, flush=True)
+        time.sleep(delay)
+        for guest in list(self.processes()):
+            if guest.node == self.servers[0] and not guest.is_mos:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(guest.pid, signal.SIGKILL)
+        assert has_output(job, 120), "the job hangs"
+        has_finished, log = bool(job.stdout.readline()), Path("log").read_text()
+        assert has_finished or "AssertionError" not in log and "was lost" in log, "no clear failure"
+        return has_finished
+
     @contextlib.contextmanager
     def distcc(self):
         """Runs distccd, without encryption, on the first server."""

@@ -155,7 +155,8 @@ def expect_remote(cluster, count):
 def rate(options, link, kind, task="call"):
     """Trivial tasks per second, as the median of three turns. The 16 workers of mos are placed with
     mosmigrate; Dask has 16 threads in two processes. Those of rate-commands each run printf(1)
-    with subprocess.run. Emulated: two servers share one real CPU."""
+    with subprocess.run. "% survived" counts further turns that finish although a server's guests are killed.
+    Emulated: two servers share one real CPU."""
     cluster, workers = Cluster(link, servers=2, cpus=8), 16
     command = f"{PYTHON} rate.py {workers} {options.scale}"
     jobs = {
@@ -170,7 +171,8 @@ def rate(options, link, kind, task="call"):
         turns = [{side: float(ask(job)) for side, job in jobs.items()} for _ in range(4)]
         expect_remote(cluster, workers + 2)
     # The first turn only sizes the others.
-    return {side: statistics.median(it[side] for it in turns[1:]) for side in jobs}
+    row = {side: statistics.median(it[side] for it in turns[1:]) for side in jobs}
+    return row | {"% survived": 100 * cluster.survives_turn(jobs["mos"], options.scale / 4)}
 
 
 def survive(options, link, work, kind):

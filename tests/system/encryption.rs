@@ -137,6 +137,11 @@ fn a_rolling_upgrade_of_a55edf00_loses_no_process() {
     upgrade("a55edf00");
 }
 
+#[test]
+fn a_rolling_upgrade_of_38ef7f4f_loses_no_process() {
+    upgrade("38ef7f4f");
+}
+
 /// Runs on this machine.
 fn upgrade(commit: &str) {
     let Some(previous) = release::binary(commit) else {
