@@ -349,6 +349,8 @@ def undefined_sequences(c):
     if c.series == "sweep" and c.has_changes:
         if c.other_library in ("threads", "threadpool"):
             yield "a thread may look before or after the next change"
+        if c.change == "global" and c.other_library == "loky":
+            yield "loky may pickle a task's globals before or after the next change"
         if c.change == "removed" and not other_forks:
             yield "a worker may start before or after its directory is removed"
     resizes_first = c.other_library == "joblib" and c.resize != "same"
