@@ -18,7 +18,8 @@ echo earlier | tee log >source; touch -r input source
 printf 'target:\n\t: >$@\n\ttool >>$@ 3>>log 4<>source\n' >Makefile
 rebuilds make; says "/target may be incomplete, and has been renamed"
 [ "$(cat log)" = earlier ] || fail "the log is gone"
-[ ! source -ot input ] && ! grep source said || fail "an unchanged file is taken for an output"
+[ -e source ] && [ ! source -ot input ] && ! grep "source may be incomplete, and" said ||
+    fail "an unchanged file is taken for an output"
 
 # An older target is overwritten, or appended to.
 for recipe in 'tool >$@' ': >$@; tool 1<>$@' 'tool >>$@'; do
