@@ -164,9 +164,7 @@ def parse_arguments():
     add(
         "--rounds", type=int, default=MAX_ROUNDS, help="at most this many (%(default)s)"
     )
-    add(
-        "--minutes", type=float, default=14.5, help="stop the rounds then (%(default)s)"
-    )
+    add("--minutes", type=float, default=10, help="stop the rounds then (%(default)s)")
     add(
         "--release",
         help=f"apply the lines of {EXCEPTIONS.name} for this previous release",

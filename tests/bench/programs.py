@@ -39,13 +39,13 @@ PRIMES, XARGS = f"{PYTHON} primes.py {{}}", "sh xargs.sh {}"
 PROGRAMS = {
     "pool": Program([PRIMES], 16),
     "joblib": Program([f"{PYTHON} primes_with.py joblib {{}}"], 16),
-    "sklearn": Program([f"{PYTHON} tables.py {{}}"], 16),
+    "sklearn": Program([f"{PYTHON} tables.py {{}}"], 6),
     "make": Program(["make -srB UNITS={}"], 30),
     "xargs": Program([XARGS], 40),
     "bursts": placed("bursts", 16, 1000),
     "commands": placed("commands", 4, 200),
     "overlayfs": placed("output", 2, 16, "--survive"),
-    "two-jobs": Program([PRIMES, f"{PYTHON} commands.py pool {{}}"], 14),
+    "two-jobs": Program([PRIMES, PRIMES], 10),
     "start-128": Program(
         [f"{PYTHON} wide.py 128 {{}}"], 2, servers=4, cpus=32, min_remote=100
     ),
@@ -110,14 +110,23 @@ class Meter(threading.Thread):
         return run | {"memory": self.memory, "remote-processes": len(self.remote)}
 
 
-def run_whole(nodes, commands, trace, is_wide):
+def run_whole(nodes, commands, trace):
     meter, began = Meter(nodes, trace), time.monotonic()
     jobs = [nodes.start(it) for it in commands]
     output = "".join(map(cluster.finish, jobs))
     seconds, run = time.monotonic() - began, meter.stop()
-    # The workers of a wide pool use less CPU time than can be measured.
-    placement = run["remote-processes"] if is_wide else run["remote-cpu"] / run["cpu"]
+    placement = run["remote-cpu"] / run["cpu"]
     return run | {"seconds": seconds, "output": output, "placement": placement}
+
+
+def run_start(nodes, command, trace):
+    """The workers stay for the last sample, because samples of so many processes are rare."""
+    meter, began = Meter(nodes, trace), time.monotonic()
+    job = nodes.start(command)
+    output = cluster.read_line(job)
+    seconds, run = time.monotonic() - began, meter.stop()
+    cluster.finish(job)
+    return run | {"seconds": seconds, "output": output}
 
 
 def run_placed(nodes, command, trace, is_native):
@@ -146,7 +155,9 @@ def run_inside(name, link, options):
     commands = [prefix + it.format(tasks) for it in program.commands]
     if program.is_placed:
         return run_placed(nodes, *commands, trace, options["is_native"])
-    return run_whole(nodes, commands, trace, program.min_remote > 1)
+    if name == "start-128":
+        return run_start(nodes, *commands, trace)
+    return run_whole(nodes, commands, trace)
 
 
 if __name__ == "__main__":

@@ -6,6 +6,7 @@ either build therefore decides nothing, and neither does a figure that varies wi
 """
 
 import itertools
+import math
 from enum import Enum
 from typing import NamedTuple
 
@@ -13,8 +14,9 @@ TOLERANCE = 1.2
 # A program gets further rounds while a figure has used up half of its tolerance.
 MIN_ROUNDS, MAX_ROUNDS = 3, 9
 SUSPICIOUS = 0.5
-# The share of the pairs in which a worse figure is higher.
-CONSISTENT = 0.85
+# A worse figure is higher in more pairs than chance explains, by this many standard deviations of the
+# Mann-Whitney statistic. That is 85% of the pairs of nine rounds, and all those of up to five.
+DEVIATIONS = 2.5
 # Noise does not explain a figure that exceeds its limit by this factor in every pair of these rounds.
 CERTAIN, CERTAIN_ROUNDS = 1.5, 5
 
@@ -107,7 +109,9 @@ class Comparison:
             return Verdict.PASSED
         if self.share_above(name, self.limit(name)) <= 0.5:
             return Verdict.EXCEPTED if name in self.exceptions else Verdict.PASSED
-        is_consistent = self.share_above(name, 1, floors=0) >= CONSISTENT
+        rounds = len(self.new)
+        needed = min(1, 0.5 + DEVIATIONS * math.sqrt((2 * rounds + 1) / 12) / rounds)
+        is_consistent = self.share_above(name, 1, floors=0) >= needed
         return Verdict.WORSE if is_consistent else Verdict.NOISY
 
     def is_suspicious(self, name):

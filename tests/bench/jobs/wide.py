@@ -1,4 +1,7 @@
-"""Usage: wide.py WORKERS TASKS. Ends when each worker of a Pool has done that many short tasks."""
+"""Usage: wide.py WORKERS TASKS
+
+Prints a line when each worker of a Pool has done that many short tasks, and ends with its input.
+"""
 
 import multiprocessing
 import os
@@ -16,4 +19,5 @@ workers, tasks, done = int(sys.argv[1]), int(sys.argv[2]), Counter()
 with multiprocessing.get_context("fork").Pool(workers) as pool:
     while len(done) < workers or min(done.values()) < tasks:
         done.update(pool.map(task, range(workers), 1))
-print(len(done))
+    print(len(done), flush=True)
+    sys.stdin.read()

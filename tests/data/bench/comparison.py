@@ -49,6 +49,12 @@ class Verdicts(unittest.TestCase):
     def test_a_slow_period_gets_further_rounds(self):
         self.assertEqual(judge("seconds", [5], [7, 7] + [5] * 7), (Verdict.PASSED, 4))
 
+    def test_few_rounds_must_all_agree(self):
+        comparison = verdicts.Comparison()
+        comparison.previous = [USUAL | {"sent": it} for it in (10, 10, 30)]
+        comparison.new = [USUAL | {"sent": it} for it in (29, 31, 31)]
+        self.assertEqual(comparison.verdict("sent"), Verdict.NOISY)
+
     def test_tiny_values_have_a_floor(self):
         self.assertEqual(judge("points", [0], [9]), (Verdict.PASSED, 3))
         self.assertEqual(judge("points", [0], [99])[0], Verdict.WORSE)
@@ -138,7 +144,7 @@ class Runner(unittest.TestCase):
 
     def test_no_round_ends_after_the_time_limit(self):
         has_failed, output, order = self.run_main({"points": 1300})
-        self.assertEqual((has_failed, len(order.split())), (True, 13))
+        self.assertEqual((has_failed, len(order.split())), (True, 9))
         self.assertIn("No time was left for further rounds of: pool", output)
 
     def test_each_failure_is_named(self):
