@@ -4,6 +4,7 @@
 use std::arch::global_asm;
 use std::ops::Range;
 
+use super::abi::PAGE;
 use super::ids::Fd;
 
 /// How many permits there are. The last is that of waits; descriptors below its number can have one.
@@ -11,6 +12,8 @@ pub const PERMITS: usize = 1024;
 pub const WAITS: i32 = PERMITS as i32 - 1;
 /// Bytes of one.
 pub const PERMIT_LEN: usize = 16;
+/// Bytes of an entry in the table of [`code_for_buffer`]: the position and the length of a write, as `u32`.
+pub(crate) const LAST_WRITE_LEN: usize = 8;
 /// Most bytes of the program's instruction that the code begins with.
 const DISPLACED: usize = 5;
 /// Bytes of the instruction that makes a call.
@@ -41,6 +44,8 @@ global_asm!(
     poll = const libc::SYS_poll,
     epoll_wait = const libc::SYS_epoll_wait,
     permit_shift = const PERMIT_LEN.ilog2(),
+    page_shift = const PAGE.ilog2(),
+    last_write_shift = const LAST_WRITE_LEN.ilog2(),
     read = const libc::SYS_read,
     write = const libc::SYS_write,
     pread = const libc::SYS_pread64,
@@ -107,10 +112,12 @@ pub fn code(displaced: &[u8], call: u64, permits: u64, lane: u64) -> Vec<u8> {
 }
 
 /// Like [`code`], but it makes only writes to `fd` from `sources`, within the permit at address `permit`.
+/// It records the last write that starts in each page in the table at address `table`.
 /// It is shorter than [`len`]. Also returns what [`called`] does.
 pub(crate) fn code_for_buffer(
     (displaced, call): (&[u8], u64),
     (fd, permit): (Fd, u64),
+    table: u64,
     sources: &Range<u64>,
 ) -> (Vec<u8>, usize) {
     let begin = &raw const mos_buffered_begin;
@@ -123,6 +130,7 @@ pub(crate) fn code_for_buffer(
         call,
         call + CALL_LEN,
         permit,
+        table,
         fd.arg(),
         sources.start,
         sources.end,

@@ -84,7 +84,8 @@ mos_bypass_data:
 mos_bypass_end:
     .popsection
 
-/* The same for writes to one fd from one range of addresses, while its permit has room. */
+/* The same for writes to one fd from one range of addresses, while its permit has room.
+   For each page of the file, a table gets the position and the length of the last write that starts in it. */
     .pushsection .text.mos_buffered, "ax", @progbits
     .globl mos_buffered_begin, mos_buffered_called, mos_buffered_data
     .balign 16
@@ -108,6 +109,13 @@ mos_buffered_begin:
     cmp r11, [rcx + 8]
     jae 9f
     mov [rcx], r11
+    sub r11, rdx
+    mov rcx, r11
+    shr rcx, {page_shift}
+    shl rcx, {last_write_shift}
+    add rcx, [rip + .Lbuffered_table]
+    mov [rcx], r11d
+    mov [rcx + 4], edx
     syscall
 mos_buffered_called:
     jmp qword ptr [rip + .Lbuffered_behind]
@@ -120,6 +128,8 @@ mos_buffered_data:
 .Lbuffered_behind:
     .quad 0
 .Lbuffered_permit:
+    .quad 0
+.Lbuffered_table:
     .quad 0
 .Lbuffered_fd:
     .quad 0

@@ -213,12 +213,12 @@ impl Files {
 
     /// Queues the writes that the guest has buffered. Returns their fd and bytes.
     pub(crate) fn end_burst(&mut self, current: &mut Current) -> io::Result<Option<(Fd, u64)>> {
-        let Some((first, data)) = self.buffer.end(current)?.filter(|it| !it.1.is_empty()) else {
+        let Some(burst) = self.buffer.end(current)?.filter(|it| !it.data.is_empty()) else {
             return Ok(None);
         };
-        let state = &mut self.open.get_or_add(current, first.fd).state;
-        ignore_disconnect(self.outputs.extend(current, (first, state), &data))?;
-        Ok(Some((first.fd, data.len() as u64)))
+        let state = &mut self.open.get_or_add(current, burst.first.fd).state;
+        ignore_disconnect(self.outputs.extend(current, state, &burst))?;
+        Ok(Some((burst.first.fd, burst.data.len() as u64)))
     }
 
     /// `None` unless the guest is buffering writes.

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::OFlags;
 
 use super::file::{Context, FileOp, FileType, OpenFiles, Source, State, Validity};
-use super::write_buffer::Mergeable;
+use super::write_buffer::{Buffered, Mergeable};
 use crate::config::Optimization;
 use crate::guest::forward;
 use crate::guest::host::Syscall;
@@ -180,20 +180,19 @@ impl Outputs {
             }
             if let Some(data) = data_of(current, call, forward) {
                 let state = &mut files.get_or_add(current, fd).state;
+                let offset = (call.nr == abi::SYS_PWRITE64).then_some(call.args[3]);
                 let write = Write {
                     data: &data,
-                    offset: (call.nr == abi::SYS_PWRITE64).then_some(call.args[3]),
+                    offset,
                     counted_by: (flags & COUNTED != 0).then(|| current.deputy().base),
-                    may_merge: state.offset.is_some(),
+                    position: state.offset.map(|own| offset.unwrap_or(own)),
                 };
                 if self.defer(current, (fd, state), Output::Write(write))? {
                     current.load().count_bytes(data.len());
                     self.deferred_id = Some(call.id());
-                    self.mergeable =
-                        (call.nr == abi::SYS_WRITE && write.may_merge).then_some(Mergeable {
-                            fd,
-                            counted_by: write.counted_by,
-                        });
+                    let end = state.offset.filter(|_| call.nr == abi::SYS_WRITE);
+                    let counted_by = write.counted_by;
+                    self.mergeable = end.map(|end| Mergeable { fd, counted_by, end });
                     self.count_unmerged(current, fd)?;
                     return Ok(Some(data.len() as i64));
                 }
@@ -225,30 +224,34 @@ impl Outputs {
         (self.mergeable).filter(|it| self.deferred_id == Some(call.id()) && self.has(it.fd))
     }
 
-    /// Queues data that the guest has already written behind `first`. It must fit in one batch: the
-    /// boundaries of its writes are unknown, and a file must never end within one.
+    /// Queues data that the guest has already written behind a deferred write.
     pub(super) fn extend(
         &mut self,
         current: &mut Current,
-        (first, state): (Mergeable, &mut State),
-        data: &[u8],
+        state: &mut State,
+        burst: &Buffered,
     ) -> io::Result<()> {
+        let Buffered { first, data, .. } = burst;
         state.offset = state.offset.map(|it| it + data.len() as u64);
         (state.status, self.has_deferred) = (None, true);
         current.load().count_bytes(data.len());
         let area = forward::extend_staging(current, AREA as u64)?;
         let capacity = area.map_or(MAX_INLINE, |_| MAX_BATCH);
-        if current.deputy().queue().size() + WRITE_OVERHEAD + data.len() > capacity {
-            current.deputy().send_writes()?;
+        let (flags, deputy, mut position) = (current.program_flag(), current.deputy(), first.end);
+        for data in burst.pieces() {
+            if deputy.queue().size() + WRITE_OVERHEAD + data.len() > capacity {
+                deputy.send_writes()?;
+            }
+            let write = Output::Write(Write {
+                data,
+                offset: None,
+                counted_by: first.counted_by,
+                position: Some(position),
+            });
+            deputy.queue_output((first.fd, write), flags, area)?;
+            position += data.len() as u64;
         }
-        let write = Output::Write(Write {
-            data,
-            offset: None,
-            counted_by: first.counted_by,
-            may_merge: true,
-        });
-        let flags = current.program_flag();
-        (current.deputy()).output_later((first.fd, write), flags, area)
+        deputy.advance_writes()
     }
 
     fn wants_state(&self, current: &Current, call: &Syscall) -> bool {
@@ -393,16 +396,14 @@ impl Outputs {
     }
 }
 
-/// Closes a file behind its last writes. That cannot fail on a filesystem on which they are deferred.
+/// Closes a file in one request with its last writes. It waits for them, because they set the file's
+/// times, which must not be later than any clock that the program reads next.
 fn close(current: &mut Current, fd: Fd) -> io::Result<()> {
-    let (flags, must_wait) = (current.program_flag(), !may_skip_wait(current));
+    let flags = current.program_flag();
     let deputy = current.deputy();
     deputy.requests += 1;
     deputy.output_later((fd, Output::Close), flags, None)?;
-    match must_wait {
-        true => deputy.finish_writes(),
-        false => Ok(()),
-    }
+    deputy.finish_writes()
 }
 
 /// Whether only the program's next request can show if its writes have been made.

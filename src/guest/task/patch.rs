@@ -10,7 +10,7 @@ use std::ops::Range;
 use crate::config::Optimization;
 use crate::guest::host::Syscall;
 use crate::guest::task::trampoline::Trampoline;
-use crate::image::format::gadget::{BYPASS, PERMITS};
+use crate::image::format::gadget::{BYPASS, LAST_WRITES, PERMITS};
 use crate::sys::abi::PAGE;
 use crate::sys::bypass::{self, CALL_LEN, PERMIT_LEN, Permit};
 use crate::sys::errno::gone;
@@ -80,19 +80,19 @@ impl Patches {
         self.missed >= THRESHOLD && self.install((stub, call), code)
     }
 
-    /// Patches the site of a `write`, if possible. The guest then writes up to `room` bytes from `sources` to its own
-    /// fd of that number. No other site may be patched until the removal.
+    /// Patches the site of a `write`, if possible. The guest then writes from `sources` to its own
+    /// fd of that number, as far as `permit` allows. No other site may be patched until the removal.
     pub(crate) fn patch_for_buffer(
         &mut self,
         (stub, call): (u64, &Syscall),
-        room: u64,
+        permit: Permit,
         sources: Range<u64>,
     ) -> io::Result<()> {
         let (fd, site) = (call.fd(), call.ip().wrapping_sub(CALL_LEN));
-        let permit = (fd, permit_address(stub, fd));
-        let code = |displaced: &[u8]| bypass::code_for_buffer((displaced, site), permit, &sources);
+        let (permitted, table) = ((fd, permit_address(stub, fd)), stub + LAST_WRITES);
+        let code = |displaced: &[u8]| bypass::code_for_buffer((displaced, site), permitted, table, &sources);
         match (0..bypass::WAITS).contains(&fd.0) && self.install((stub, call), code) {
-            true => self.permit(fd, Permit { position: 0, room }),
+            true => self.permit(fd, permit),
             false => Ok(()),
         }
     }

@@ -26,6 +26,8 @@ pub const SCRATCH: u64 = 0x1000;
 /// Offsets of the copy of an instruction that accesses forwarded memory, and of its operand.
 pub(crate) const RELOCATED: u64 = 0x20;
 pub(crate) const OPERAND: u64 = 2 * SCRATCH - 0x40;
+/// Offset of the table that a guest fills while it buffers writes ([`bypass::code_for_buffer`]). It ends before [`OPERAND`].
+pub(crate) const LAST_WRITES: u64 = SCRATCH + 0x400;
 /// Offset of room for times that threads wait, which stays while the guest runs.
 pub const TIMES: u64 = STUB_SIZE - 0x4000;
 /// Offset of the code of the bypass.

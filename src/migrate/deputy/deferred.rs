@@ -26,9 +26,8 @@ pub(crate) const MAX_INLINE: usize = (PARKING - INLINE_IN) as usize - RESERVE;
 const RESERVE: usize = 48 << 10;
 /// An idle deputy gets a batch once it has this size.
 const MIN_BATCH: usize = 320 << 10;
-/// What can be a part of another request: entries without writes, bytes with them, and its own input.
+/// What can be a part of another request: entries, none of them a write, and its own input.
 const MAX_ENTRIES: usize = 384;
-const MAX_ATTACHED: usize = 32 << 10;
 const MAX_INPUT: usize = 256 << 10;
 /// The reply to `Operation::FileStates`. A stub that does not know it returns 0.
 const SERVED: i64 = 1;
@@ -45,8 +44,6 @@ pub(super) struct Writes {
     /// The flags and the staging area of the request that takes the queued writes.
     flags: u64,
     area: Option<u64>,
-    /// The next reply may report that one has failed.
-    is_unconfirmed: bool,
     /// The files of the batch in flight.
     batch: Option<Vec<Fd>>,
     /// From the last batch, and when they came.
@@ -107,14 +104,24 @@ impl Deputy {
     /// The queue must have room for a write. `flags` are for its request, and `area` has [`AREA`] bytes.
     pub(crate) fn output_later(
         &mut self,
+        output: (Fd, Output),
+        flags: u64,
+        area: Option<u64>,
+    ) -> io::Result<()> {
+        self.queue_output(output, flags, area)?;
+        self.advance_writes()
+    }
+
+    /// Like [`Deputy::output_later`], but sends only a full queue.
+    pub(crate) fn queue_output(
+        &mut self,
         (fd, output): (Fd, Output),
         flags: u64,
         area: Option<u64>,
     ) -> io::Result<()> {
         self.writes.flags |= flags;
         self.writes.area = area.or(self.writes.area);
-        self.enqueue(|it| it.push_output(fd, output))?;
-        self.advance_writes()
+        self.enqueue(|it| it.push_output(fd, output))
     }
 
     fn enqueue(&mut self, add: impl FnOnce(&mut Queue)) -> io::Result<()> {
@@ -224,7 +231,7 @@ impl Deputy {
         request.out_fixed = (fds.len() * FileState::LEN) as u64;
         self.send_now(&request, &list, &data)?;
         self.requests -= 1;
-        (self.writes.batch, self.writes.is_unconfirmed) = (Some(fds), true);
+        self.writes.batch = Some(fds);
         self.queue.reuse(data);
         Ok(())
     }
@@ -258,16 +265,13 @@ impl Deputy {
     pub(super) fn take_deferred(&mut self, address: u64) -> io::Result<Vec<u8>> {
         self.prepare_to_attach()?;
         let mut queue = std::mem::take(&mut self.queue);
-        (self.writes.is_unconfirmed, self.writes.area) = (queue.has_output(), None);
         queue.close_spares();
         Ok(queue.take(address).concat())
     }
 
-    /// Leaves only short writes to closed files, which need no new state.
+    /// Leaves only entries that cannot fail.
     fn prepare_to_attach(&mut self) -> io::Result<()> {
-        if !self.queue.outputs().is_empty() || self.queue.size() > MAX_ATTACHED {
-            self.finish_writes()?;
-        }
+        self.finish_writes()?;
         self.await_idle()
     }
 
@@ -335,9 +339,9 @@ impl Deputy {
         self.writes.states.take()
     }
 
-    /// Call with the value of each reply. Fails if a write has kept the deputy from serving the request.
+    /// Call with the value of each reply. Fails if it is that to a batch in which a write has failed.
     pub(super) fn confirm_writes(&mut self, value: i64) -> io::Result<()> {
-        if !std::mem::take(&mut self.writes.is_unconfirmed) {
+        if !self.awaits_writes() {
             return self.check_writes();
         }
         if let Some(Failure { fd, errno }) = Failure::decode(value) {
@@ -348,7 +352,7 @@ impl Deputy {
             let failure = format!("{WRITE_FAILED}: {error}: {path}");
             log::warn!("{failure}");
             self.writes.failure = Some(failure);
-        } else if self.awaits_writes() && value != SERVED {
+        } else if value != SERVED {
             self.writes.failure = Some(format!("{WRITE_FAILED}: the stub has ignored it"));
         }
         self.check_writes()

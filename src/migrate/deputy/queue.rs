@@ -33,8 +33,16 @@ pub(crate) struct Write<'a> {
     pub offset: Option<u64>,
     /// The stub that counts these bytes, so that a recovery can remove them.
     pub counted_by: Option<u64>,
-    /// It may share a syscall with the previous write. A record that must stay whole may not.
-    pub may_merge: bool,
+    /// Where in the file it lands. `None` if that depends on other writers.
+    pub position: Option<u64>,
+}
+
+impl Write<'_> {
+    /// Whether it may share a syscall with its neighbours. A fatal signal cuts a syscall at a page
+    /// boundary, so a write that crosses one has its own, and is no likelier to be cut than natively.
+    fn may_merge(&self) -> bool {
+        (self.position).is_some_and(|at| at % abi::PAGE + self.data.len() as u64 <= abi::PAGE)
+    }
 }
 
 #[derive(Debug)]
@@ -56,8 +64,9 @@ impl Entry {
 pub(crate) struct Queue {
     entries: Vec<Entry>,
     data: Vec<u8>,
-    /// The position in `data` of the last write's record.
+    /// The position in `data` of the last write's record, and whether the next write may join it.
     last_record: usize,
+    may_extend_record: bool,
     /// Fds that home has opened ahead, of which the program does not know.
     spares: Vec<i32>,
     /// The open files that have an [`Output`].
@@ -150,7 +159,6 @@ impl Queue {
             Output::Close => {
                 self.push_plain(abi::SYS_CLOSE | REQUIRED, [fd.arg(), 0, 0]);
                 self.outputs.retain(|it| *it != fd);
-                self.output_due = self.output_due.min(Some(Instant::now() + URGENT_DELAY));
             }
         }
     }
@@ -167,7 +175,8 @@ impl Queue {
             let args = [fd, 0, 0, write.offset.unwrap_or(0), counter, 0];
             self.push(nr, args, Some((1, &[])));
         }
-        if !continues || !write.may_merge {
+        let may_extend = std::mem::replace(&mut self.may_extend_record, write.may_merge());
+        if !(continues && may_extend && write.may_merge()) {
             self.last_record = self.data.len();
             self.data.extend([0; RECORD_HEADER]);
         }
@@ -318,13 +327,13 @@ mod tests {
         Vec::from_iter(entries.map(|it| [it.nr & !REQUIRED, it.args[0], it.args[1]]))
     }
 
-    fn write(queue: &mut Queue, fd: i32, offset: Option<u64>, may_merge: bool) {
+    fn write(queue: &mut Queue, fd: i32, offset: Option<u64>, position: Option<u64>) {
         let before = queue.size();
         let write = Write {
             data: b"abc",
             offset,
             counted_by: None,
-            may_merge,
+            position,
         };
         queue.push_output(Fd(fd), Output::Write(write));
         assert!(queue.size() <= before + 3 + WRITE_OVERHEAD);
@@ -369,20 +378,30 @@ mod tests {
         assert_eq!(summary(&queue), [close, copy, seek(3, 1), seek(4, 3)]);
     }
 
+    /// The length of each syscall for writes with these fds, offsets and positions.
+    fn lengths(writes: &[(i32, Option<u64>, Option<u64>)]) -> Vec<u8> {
+        let mut queue = Queue::default();
+        for &(fd, offset, position) in writes {
+            write(&mut queue, fd, offset, position);
+        }
+        Vec::from_iter(queue.data.into_iter().filter(|it| (1..b'a').contains(it)))
+    }
+
     #[test]
     fn only_adjacent_writes_are_merged() {
-        let lengths = |writes: &[(i32, Option<u64>, bool)]| {
-            let mut queue = Queue::default();
-            for &(fd, offset, may_merge) in writes {
-                write(&mut queue, fd, offset, may_merge);
-            }
-            Vec::from_iter(queue.data.into_iter().filter(|it| (1..b'a').contains(it)))
-        };
-        assert_eq!(lengths(&[(3, None, true); 3]), [9]);
-        assert_eq!(lengths(&[(3, None, false); 2]), [3, 3]);
-        assert_eq!(lengths(&[(3, None, true), (4, None, true)]), [3, 3]);
-        let at = |offset| (3, Some(offset), true);
-        assert_eq!(lengths(&[at(5), at(8), at(0), (3, None, true)]), [6, 3, 3]);
+        let next = |fd, position| (fd, None, Some(position));
+        assert_eq!(lengths(&[next(3, 0), next(3, 3), next(3, 6)]), [9]);
+        assert_eq!(lengths(&[(3, None, None); 2]), [3, 3]);
+        assert_eq!(lengths(&[next(3, 0), next(4, 3)]), [3, 3]);
+        let at = |offset| (3, Some(offset), Some(offset));
+        assert_eq!(lengths(&[at(5), at(8), at(0), next(3, 3)]), [6, 3, 3]);
+    }
+
+    #[test]
+    fn a_write_that_crosses_a_page_is_not_merged() {
+        let from = |start: u64| [0, 3, 6, 9, 12].map(|it| (3, None, Some(start + it)));
+        assert_eq!(lengths(&from(abi::PAGE - 7)), [6, 3, 6]);
+        assert_eq!(lengths(&from(abi::PAGE - 6)), [15]);
     }
 
     #[test]
@@ -392,7 +411,7 @@ mod tests {
             queue.push_plain(abi::SYS_LSEEK, [3, offset, 0]);
             queue.open([b"a".into(), b"b".into()], 0, [5, 6]);
             assert!(queue.cancel_open(5));
-            write(&mut queue, 4, None, true);
+            write(&mut queue, 4, None, Some(3 * offset));
         }
         let expected = [[abi::SYS_LSEEK, 3, 3], [abi::SYS_WRITE, 4, 0]];
         assert_eq!(summary(&queue), expected);

@@ -11,6 +11,11 @@ use crate::sys::mem::word64;
 /// The unit of the limits in a `struct if_dqblk`.
 const QUOTA_BLOCK: u64 = 1024;
 
+/// The access mode with both bits allows neither reads nor writes.
+pub(crate) fn is_writable(flags: OFlags) -> bool {
+    [OFlags::WRONLY, OFlags::RDWR].contains(&(flags & OFlags::ACCMODE))
+}
+
 impl FileState {
     pub(crate) const LEN: usize = size_of::<FileState>();
 
@@ -35,7 +40,7 @@ impl FileState {
         let field = |offset| word64(&statfs, offset);
         let flags = self.open_flags();
         let is_buffered = self.flags >= 0
-            && flags.intersects(OFlags::WRONLY | OFlags::RDWR)
+            && is_writable(flags)
             && !flags.intersects(OFlags::SYNC | OFlags::DIRECT | OFlags::PATH)
             && field(offset_of!(StatFs, f_flags)) & libc::ST_SYNCHRONOUS == 0;
         if !is_buffered
@@ -123,7 +128,9 @@ mod tests {
         for flag in [libc::O_DSYNC, libc::O_SYNC, libc::O_DIRECT] {
             assert_eq!(room(|it| it.flags |= i64::from(flag)), 0);
         }
-        assert_eq!(room(|it| it.flags = libc::O_RDONLY.into()), 0);
+        for flags in [libc::O_RDONLY, libc::O_ACCMODE, libc::O_PATH] {
+            assert_eq!(room(|it| it.flags = flags.into()), 0);
+        }
         for kind in [
             libc::FUSE_SUPER_MAGIC,
             libc::BTRFS_SUPER_MAGIC,

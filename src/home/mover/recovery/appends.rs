@@ -4,13 +4,14 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 
-use rustix::fs::{OFlags, fcntl_getfl};
+use rustix::fs::fcntl_getfl;
 
 use super::RecoveryError;
 use super::state::set_word;
 use crate::home::mover::inject::stubs;
 use crate::image::store::journal::{Append, FileChanges};
 use crate::migrate::deputy::Deputy;
+use crate::sys::stub::file_state::is_writable;
 use crate::sys::stub::stage::journal::{APPENDED, FD};
 use crate::sys::{abi, mem, tracked};
 
@@ -89,9 +90,7 @@ fn open(pid: i32, entry: &Append) -> Option<(File, u64)> {
             .metadata()
             .ok()
             .filter(|it| (it.dev(), it.ino()) == entry.id)?;
-        let is_writable = fcntl_getfl(&file)
-            .ok()?
-            .intersects(OFlags::WRONLY | OFlags::RDWR);
+        let is_writable = is_writable(fcntl_getfl(&file).ok()?);
         is_writable.then_some((file, status.len().checked_sub(entry.size)?))
     };
     let by_path = || {

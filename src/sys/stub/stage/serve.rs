@@ -38,14 +38,22 @@ pub struct ListEntry {
 
 /// Makes the syscalls of a list. One may write the arguments of a later one. Returns 0 or a [`Failure`].
 ///
+/// Signals are blocked during required syscalls, because a fatal one would cut a write short.
+///
 /// # Safety
 ///
 /// The list must be writable and well formed.
 pub unsafe extern "C" fn run_list(mut entry: *mut ListEntry) -> i64 {
+    let mut blocked = None;
     // SAFETY: see above; nothing is borrowed.
     unsafe {
         while (*entry).nr != END {
             let (flags, args) = ((*entry).nr, (*entry).args);
+            if flags & REQUIRED == 0 {
+                blocked = None;
+            } else if blocked.is_none() {
+                blocked = Some(BlockedSignals::new());
+            }
             let count = |written| {
                 if args[4] != 0 {
                     Base::new(args[4]).save_reply(written, 0, 0, COUNTED);
@@ -190,6 +198,24 @@ fn access(run: impl FnOnce() -> Result<(), Fault>) -> i64 {
     let result = run();
     swap_mask(mask);
     result.map_or(-EFAULT, |()| ACCESS_DONE)
+}
+
+/// Blocks all signals until it is dropped.
+struct BlockedSignals {
+    old_mask: u64,
+}
+
+impl BlockedSignals {
+    fn new() -> BlockedSignals {
+        let old_mask = swap_mask(u64::MAX);
+        BlockedSignals { old_mask }
+    }
+}
+
+impl Drop for BlockedSignals {
+    fn drop(&mut self) {
+        swap_mask(self.old_mask);
+    }
 }
 
 fn swap_mask(mut mask: u64) -> u64 {
