@@ -102,6 +102,18 @@ const CEPH: u64 = 0x00c3_6400;
 const GPFS: u64 = 0x4750_4653;
 const LUSTRE: u64 = 0x0bd0_0bd0;
 const NFS: u64 = libc::NFS_SUPER_MAGIC as u64;
+const ZFS: i64 = 0x2fc1_2fc1;
+
+/// What can be known of the limits at which a buffered write fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WriteLimits {
+    /// statfs(2) and quotactl(2) show all of them.
+    Shown,
+    /// Btrfs and ZFS have quotas of their own, and overlayfs hides those of its upper filesystem.
+    Hidden,
+    /// They are hidden too, and the error may come with a later write or with the close.
+    OnServer,
+}
 
 /// Whether the filesystem of each device [`Filesystem::has_lagging_status`].
 #[derive(Default)]
@@ -187,7 +199,6 @@ impl Filesystem {
     pub(crate) fn is_local(self) -> bool {
         const EROFS: i64 = 0xe0f5_e1e2;
         const SQUASHFS: i64 = 0x7371_7368;
-        const ZFS: i64 = 0x2fc1_2fc1;
         [
             libc::BTRFS_SUPER_MAGIC,
             libc::EXT4_SUPER_MAGIC,
@@ -202,18 +213,21 @@ impl Filesystem {
         .contains(&(self.kind as i64))
     }
 
-    /// Whether statfs(2) and quotactl(2) show every limit at which a buffered write fails at once.
-    ///
-    /// Others hide some: Btrfs, ZFS, CephFS, GPFS and NFS servers have quotas of their own, one target of Lustre
-    /// or BeeGFS can be full, overlayfs hides its upper filesystem, and a FUSE server can refuse anything.
-    pub(crate) fn shows_write_limits(self) -> bool {
-        [
-            libc::EXT4_SUPER_MAGIC,
-            libc::F2FS_SUPER_MAGIC,
-            libc::TMPFS_MAGIC,
-            libc::XFS_SUPER_MAGIC,
-        ]
-        .contains(&(self.kind as i64))
+    /// `None` if any write may fail, or if truncating a file may not undo one, as with FUSE or procfs.
+    pub(crate) fn write_limits(self) -> Option<WriteLimits> {
+        const BCACHEFS: i64 = 0xca45_1a4e;
+        const BEEGFS: u64 = 0x1983_0326;
+        match self.kind as i64 {
+            libc::EXT4_SUPER_MAGIC
+            | libc::F2FS_SUPER_MAGIC
+            | libc::TMPFS_MAGIC
+            | libc::XFS_SUPER_MAGIC => Some(WriteLimits::Shown),
+            libc::BTRFS_SUPER_MAGIC | libc::OVERLAYFS_SUPER_MAGIC | BCACHEFS | ZFS => {
+                Some(WriteLimits::Hidden)
+            }
+            _ => ([BEEGFS, CEPH, GPFS, LUSTRE, NFS].contains(&self.kind))
+                .then_some(WriteLimits::OnServer),
+        }
     }
 
     /// Whether it stores ordinary files that other machines may change. Generated files take no space.

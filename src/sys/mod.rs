@@ -9,6 +9,7 @@ pub mod ancestry;
 pub mod anonymous;
 pub mod backing;
 pub(crate) mod blocked;
+pub(crate) mod btrfs;
 pub mod bypass;
 pub mod cgroup;
 mod compat;

@@ -27,6 +27,7 @@ mod fd_limit;
 mod freeze;
 mod guests;
 mod habits;
+mod hidden_limits;
 mod hook;
 mod interception;
 mod interruptions;

@@ -1,6 +1,8 @@
 //! Writes to regular files do not wait for home, and have their native results.
 
-use crate::support::fixtures::writers::{compare_fds_with_native, compare_with_native, run};
+use crate::support::fixtures::writers::{
+    SMALL_DISK, compare_fds_with_native, compare_with_native, run,
+};
 use crate::support::{compile, scripts};
 
 #[test]
@@ -159,6 +161,15 @@ fn protected_output_needs_few_requests() {
     needs_few_requests("--survive", "lines:300");
 }
 
+#[test]
+fn rewriting_a_file_needs_few_points() {
+    run(r#"
+        mosrun --survive -L -2 perl -e 'for (1, 2) { open F, ">out"; syswrite F, "x" x 100 for 1 .. 1000; close F }' || fail "status $?"
+        [ $(requests) -lt 1000 ] || fail "$(requests) requests"
+        has_buffered
+        "#);
+}
+
 /// The timer ends most bursts, and the migrations the others.
 #[test]
 fn buffered_writes_to_an_inherited_file_are_complete() {
@@ -185,6 +196,45 @@ fn a_lost_writer_leaves_no_part_of_a_buffered_write() {
             [ $((size % 8191)) = 0 ] || fail "round $round has left $size bytes"
         done
         has_buffered
+        "#);
+}
+
+#[test]
+fn a_fatal_signal_leaves_whole_writes() {
+    run(r#"
+        mosrun -L -h $w signalled || fail "status $?"
+        [ $(full_batches) -ge 10 ] || fail "only $(full_batches) batches"
+        "#);
+}
+
+/// `SIGKILL` cuts a syscall at a page boundary. Of these writes, 243 cross one, and most are buffered.
+#[test]
+fn only_writes_within_a_page_are_merged() {
+    run(r#"
+        [ -e /proc/self/io ] || skip "I/O accounting"
+        mosrun -L -2 perl -e 'open F, ">out"; syswrite F, "x" x 250 for 1 .. 4000; close F; mkdir "done"; sleep' & p=$!
+        until_ok test -e done
+        made=$(awk '/^syscw/ { print $2 }' /proc/$p/io); kill $p
+        [ $made -ge 486 -a $made -lt 1500 ] || fail "$made syscalls at home"
+        has_buffered
+        "#);
+}
+
+#[test]
+fn a_file_does_not_change_after_its_close() {
+    run(r#"
+        mosrun -L -2 $w stamps || fail "status $?"
+        has_buffered
+        "#);
+}
+
+#[test]
+fn a_write_without_write_access_fails() {
+    run(r#"
+        mkdir private
+        for options in "" --survive "-X $PWD/private"; do
+            (cd private; mosrun $options -L -2 $w unwritable) || fail "status $? with '$options'"
+        done
         "#);
 }
 
@@ -223,17 +273,6 @@ fn a_file_size_limit_fails_the_same_write() {
         "#);
 }
 
-/// `on_disk SCRIPT` runs it in a tmpfs of 2 GiB, which `shrink` limits to the present use and so many KiB.
-const SMALL_DISK: &str = r#"
-unshare -Urm true || skip "user namespaces"
-shrink() { mount --options-mode ignore -o remount,size=$(($(df -k --output=used . | tail -1) + $1))k $PWD || fail remount; }
-on_disk() {
-    mkdir -p disk
-    w=$w unshare $([ $UID = 0 ] || echo -Ur) -m bash -c "$(declare -f)
-        mount -t tmpfs -o size=2g none disk && cd disk && { $1; }"
-}
-"#;
-
 #[test]
 fn a_full_disk_fails_the_same_write() {
     let script = r#"
@@ -249,18 +288,23 @@ fn a_full_disk_fails_the_same_write() {
 }
 
 /// Neither statfs(2) nor quotactl(2) shows the limit of a subvolume. The amount that fits varies.
+/// At that limit, a recovery could not truncate the file.
 #[test]
 fn a_hidden_quota_fails_a_write() {
     run(r#"
         [ $UID = 0 ] || skip root
         needs mkfs.btrfs btrfs
-        truncate -s 3G disk; mkfs.btrfs -q disk; mkdir m lower merged; mount -o loop disk m || skip Btrfs
-        trap 'cd $MOSIX_ROOT; umount -ql merged m' EXIT
+        truncate -s 3G disk; mkfs.btrfs -q disk; mkdir m lower merged stacked; mount -o loop disk m || skip Btrfs
+        trap 'cd $MOSIX_ROOT; umount -ql merged stacked m' EXIT
         limited() { btrfs -q subvolume create m/$1 && btrfs qgroup limit 8M m/$1 || fail "no quota"; }
-        btrfs quota enable m; limited plain; limited protected; limited upper
-        mkdir m/upper/{files,work}
+        btrfs quota enable m; btrfs qgroup limit 2G m
+        (cd m; mosrun --survive -L -2 $w lines) || fail "status $?"
+        [ $(full_batches) -gt 0 ] || fail "nothing was deferred far from the quota"
+        limited plain; limited protected; limited upper; limited stacked
+        mkdir m/{upper,stacked}/{files,work}
         mount -t overlay -o lowerdir=lower,upperdir=m/upper/files,workdir=m/upper/work none merged || skip overlayfs
-        for case in m/plain: m/protected:--survive merged:; do
+        mount -t overlay -o lowerdir=lower,upperdir=m/stacked/files,workdir=m/stacked/work none stacked
+        for case in m/plain: m/protected:--survive merged: stacked:--survive; do
             result=$(cd ${case%:*}; mosrun ${case#*:} -L -2 $w fill 2>&1)
             [[ $result = *"errno 122"* && $result != *lost* ]] || fail "$case: $result"
         done
@@ -292,7 +336,6 @@ fn a_late_failure_ends_the_process_before_its_next_effect() {
     run(&format!("{SMALL_DISK}{LATE_FAILURE}{script}"));
 }
 
-/// The last write and the close are usually a part of the next open's request.
 #[test]
 fn no_file_is_created_after_a_late_failure() {
     let script = r#"

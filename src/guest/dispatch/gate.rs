@@ -145,6 +145,9 @@ impl Guest {
         call: &Syscall,
         forward: &mut Forward,
     ) -> io::Result<Option<Action>> {
+        if forward.step == Portion::Only {
+            self.end_gap_for_writes(index, call)?;
+        }
         let current = &mut self.task.current(index);
         let Some(protection) = self.protection.as_mut().filter(|_| current.has_journal()) else {
             return Ok(None);
@@ -180,6 +183,16 @@ impl Guest {
         }
         self.log_request(index, forward, Priority::Required)
             .map(|_| None)
+    }
+
+    /// Some files get deferred writes only outside a gap.
+    fn end_gap_for_writes(&mut self, index: ThreadIndex, call: &Syscall) -> io::Result<()> {
+        if (self.protection.as_ref()).is_some_and(|it| it.is_in_gap())
+            && self.fs.wants_point(&self.task, call)
+        {
+            self.take_point(index, Purpose::default().with(Priority::Preferred))?;
+        }
+        Ok(())
     }
 
     /// Returns false if the output needs a point after all.

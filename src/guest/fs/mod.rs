@@ -15,6 +15,7 @@ mod outputs;
 mod private;
 mod proc_files;
 mod write_buffer;
+mod write_limits;
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -202,6 +203,11 @@ impl Files {
             self.before_forward(current, call);
         }
         Ok(result)
+    }
+
+    /// Whether a recovery point would let a series of writes be deferred, of which this is one.
+    pub(crate) fn wants_point(&self, task: &Task, call: &Syscall) -> bool {
+        self.outputs.wants_point(task, call)
     }
 
     /// Call before the reply to a syscall that was deferred. The guest may then buffer further writes until `deadline`.

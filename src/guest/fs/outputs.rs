@@ -1,22 +1,26 @@
 //! Regular files that the guest is writing. See `docs/internals/writes.md`.
 //!
 //! An open for writing, or a repeated write, returns the state of its file. If that shows that further
-//! writes cannot fail, they are deferred. Any syscall through which the program could tell or learn
+//! writes cannot fail, they are deferred. So are those that may meet a hidden limit, if a recovery can
+//! undo them. Any syscall through which the program could tell or learn
 //! something first waits for them, and discards all states.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use rustix::fs::OFlags;
 
 use super::file::{Context, FileOp, FileType, OpenFiles, Source, State, Validity};
 use super::write_buffer::{Buffered, Mergeable};
+use super::write_limits::{HiddenLimits, LIFETIME, Limits};
 use crate::config::Optimization;
 use crate::guest::forward;
 use crate::guest::host::Syscall;
-use crate::guest::task::{Current, FileStat, Medium, Stamp, Thread, Version, may_open_interface};
+use crate::guest::task::{
+    Current, FileStat, Medium, Stamp, Task, Thread, Version, may_open_interface,
+};
 use crate::migrate::deputy::deferred::{AREA, MAX_BATCH, MAX_INLINE};
 use crate::migrate::deputy::queue::{Output, WRITE_OVERHEAD, Write};
 use crate::sys::abi;
@@ -25,12 +29,6 @@ use crate::sys::stub::file_state::FileState;
 use crate::sys::stub::stage::journal::{COUNTED, LOGGED};
 use crate::syscall::{self, Change, Forward, GuestMemory, Portion};
 
-/// Writes are deferred for this long after home has reported this much free space. That outlasts two
-/// batches of each of 128 guests, and other writers of 2 GiB a second.
-const MIN_ROOM: u64 = 1 << 30;
-const LIFETIME: Duration = Duration::from_millis(250);
-/// All supported filesystems allow files of this size.
-const MAX_OFFSET: u64 = 16 << 30;
 const MAX_FILES: usize = 256;
 /// After this many writes with an offset that may be shared, and at each doubling, the warden is asked.
 const MIN_UNMERGED: u64 = 256;
@@ -52,14 +50,6 @@ impl Source for OutputFile {
     }
 }
 
-/// What home has last reported of a file.
-struct Limits {
-    inode: u32,
-    size: u64,
-    /// The end of the time in which writes are deferred, if they are at all.
-    expires: Option<Instant>,
-}
-
 #[derive(Default)]
 pub(crate) struct Outputs {
     files: BTreeMap<Fd, Limits>,
@@ -79,6 +69,7 @@ pub(crate) struct Outputs {
     retry_at: Option<Instant>,
     /// The file cache may have results that deferred writes have outdated.
     has_deferred: bool,
+    hidden: HiddenLimits,
 }
 
 impl Outputs {
@@ -174,8 +165,14 @@ impl Outputs {
         if forward.step != Portion::Only {
             return Ok(None);
         }
+        if is_write(call) && !self.hidden.admits_write(current, fd, flags)? {
+            return Ok(None);
+        }
         if flags & (LOGGED | COUNTED) != LOGGED && self.has(fd) {
-            if call.nr == abi::SYS_CLOSE && current.deputy().queue().outputs().contains(&fd) {
+            if call.nr == abi::SYS_CLOSE
+                && current.deputy().queue().outputs().contains(&fd)
+                && self.files[&fd].permits(Output::Close, current.version())
+            {
                 return close(current, fd).map(|()| Some(0));
             }
             if let Some(data) = data_of(current, call, forward) {
@@ -192,7 +189,11 @@ impl Outputs {
                     self.deferred_id = Some(call.id());
                     let end = state.offset.filter(|_| call.nr == abi::SYS_WRITE);
                     let counted_by = write.counted_by;
-                    self.mergeable = end.map(|end| Mergeable { fd, counted_by, end });
+                    self.mergeable = end.map(|end| Mergeable {
+                        fd,
+                        counted_by,
+                        end,
+                    });
                     self.count_unmerged(current, fd)?;
                     return Ok(Some(data.len() as i64));
                 }
@@ -203,6 +204,10 @@ impl Outputs {
             self.asked = Some((call.id(), None));
         }
         Ok(None)
+    }
+
+    pub(super) fn wants_point(&self, task: &Task, call: &Syscall) -> bool {
+        self.hidden.wants_point(task, call, self.recent_writes)
     }
 
     /// The file may have been inherited, or opened before a migration.
@@ -287,7 +292,7 @@ impl Outputs {
             Output::Seek(target) => (WRITE_OVERHEAD, target),
             Output::Close => (WRITE_OVERHEAD, 0),
         };
-        if len >= MAX_BATCH || !self.may_defer(current, fd, start) {
+        if len >= MAX_BATCH || !self.may_defer(current, (fd, output), start) {
             return Ok(false);
         }
         let mut area = None;
@@ -298,7 +303,7 @@ impl Outputs {
             if !fits(current) {
                 current.deputy().send_writes()?;
             }
-            if !fits(current) || !self.may_defer(current, fd, start) {
+            if !fits(current) || !self.may_defer(current, (fd, output), start) {
                 return Ok(false);
             }
         }
@@ -313,20 +318,22 @@ impl Outputs {
         Ok(true)
     }
 
-    fn may_defer(&mut self, current: &mut Current, fd: Fd, offset: u64) -> bool {
+    fn may_defer(
+        &mut self,
+        current: &mut Current,
+        (fd, output): (Fd, Output),
+        offset: u64,
+    ) -> bool {
         if let Some((states, at)) = current.deputy().take_file_states() {
             for state in states {
                 if let Some(file) = self.files.get_mut(&Fd::from_arg(state.fd)) {
-                    file.size = FileStat::parse(&state.status()).size;
-                    file.expires = file.expires.and(expiry(&state, at));
+                    file.update(&state, at);
                 }
             }
         }
-        self.files.get(&fd).is_some_and(|file| {
-            // On a slow link, the next state takes longer.
-            let is_fresh = |at| Instant::now() < at || current.deputy().is_writing_to(fd);
-            offset <= file.size.max(MAX_OFFSET) && file.expires.is_some_and(is_fresh)
-        })
+        let (is_in_batch, now) = (current.deputy().is_writing_to(fd), current.version());
+        (self.files.get(&fd))
+            .is_some_and(|it| it.has_room(offset, is_in_batch) && it.permits(output, now))
     }
 
     /// Takes the output of a forwarded syscall.
@@ -347,8 +354,7 @@ impl Outputs {
         let asked = self.asked.take_if(|(id, _)| *id == call.id());
         match asked.and_then(|(_, state)| state) {
             Some(state) if state.is_regular() && !is_in_use(current, Fd::from_arg(state.fd)) => {
-                let is_new = matches!(call.nr, abi::SYS_OPEN | abi::SYS_OPENAT);
-                self.add(current, files, &state, is_new);
+                self.add(current, files, &state, call);
             }
             _ if self.deferred_id == Some(call.id()) || self.reads_other_file(current, call) => {}
             _ => self.clear(),
@@ -360,34 +366,34 @@ impl Outputs {
         current: &mut Current,
         files: &mut OpenFiles,
         state: &FileState,
-        is_new: bool,
+        call: &Syscall,
     ) {
-        let (fd, now) = (Fd::from_arg(state.fd), Instant::now());
+        let is_new = matches!(call.nr, abi::SYS_OPEN | abi::SYS_OPENAT);
+        let fd = Fd::from_arg(state.fd);
         let stat = FileStat::parse(&state.status());
         current.fds_mut().get_mut(fd).identify(&stat);
         // Those of the batches that this request has waited for are older.
         current.deputy().take_file_states();
-        let expires = expiry(state, now);
-        if expires.is_none() {
-            self.retry_at = Some(now + LIFETIME);
+        let is_appending = state.open_flags().contains(OFlags::APPEND);
+        let has_own_offset = current.fds().get(fd).is_exclusive;
+        let mut is_exclusive = has_own_offset && !is_appending;
+        // Many processes may each add a record to it. A series of writes asks for another state.
+        let may_be_log = is_appending && !is_write(call);
+        let limits = Limits::new(state, has_own_offset && !may_be_log, current.version());
+        let known = current.fds_mut().get_mut(fd);
+        known.has_hidden_limits = limits.needs_recovery();
+        known.btrfs_volume = state.btrfs_volume();
+        if !limits.is_suitable() && !may_be_log {
+            self.retry_at = Some(Instant::now() + LIFETIME);
         }
-        if expires.is_none() || self.files.len() == MAX_FILES {
+        if !limits.is_suitable() || self.files.len() == MAX_FILES {
             self.clear();
         }
         self.files.remove(&fd);
-        let (inode, is_appending) = (
-            stat.short_inode(),
-            state.open_flags().contains(OFlags::APPEND),
-        );
-        let mut is_exclusive = current.fds().get(fd).is_exclusive && !is_appending;
+        let inode = stat.short_inode();
         for (other, _) in self.files.iter().filter(|(_, it)| it.inode == inode) {
             (files.get_or_add(current, *other).state.offset, is_exclusive) = (None, false);
         }
-        let limits = Limits {
-            inode,
-            size: stat.size,
-            expires,
-        };
         self.files.insert(fd, limits);
         let (opened, file) = (Stamp::new(current.version()), files.get_or_add(current, fd));
         let offset = u64::try_from(state.offset).ok().filter(|_| is_exclusive);
@@ -409,11 +415,6 @@ fn close(current: &mut Current, fd: Fd) -> io::Result<()> {
 /// Whether only the program's next request can show if its writes have been made.
 fn may_skip_wait(current: &Current) -> bool {
     current.may_defer() && !current.can_roll_back() && !current.control().has_watched_copies()
-}
-
-fn expiry(state: &FileState, at: Instant) -> Option<Instant> {
-    let is_near = state.offset as u64 <= FileStat::parse(&state.status()).size.max(MAX_OFFSET);
-    (is_near && state.room_for_buffered_writes() >= MIN_ROOM).then(|| at + LIFETIME)
 }
 
 /// Whether another thread has a syscall in flight that may close an fd, or move its offset.

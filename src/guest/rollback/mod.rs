@@ -166,6 +166,7 @@ pub fn shorten_timeouts(current: &mut Current) -> io::Result<()> {
 
 /// Makes the process die with its channel until its next recovery point, but keeps the journal.
 pub fn begin_gap(current: &mut Current) -> io::Result<()> {
+    current.finish_writes()?;
     let (address, pid) = (current.stub() + stub::DECIDED, current.home().pid);
     let commit = Update::replace(JOURNALED.into(), stub::COMMITTED.into());
     let old = current.deputy().update(address, 4, commit)?;
@@ -197,6 +198,10 @@ pub fn commit(current: &mut Current, why: Option<&str>) -> io::Result<()> {
 
 /// Like [`commit`], but signals stay with the deputy, where they interrupt the next request.
 pub fn commit_before_request(current: &mut Current, why: Option<&str>) -> io::Result<()> {
+    if current.has_journal() {
+        // A deferred write of any thread may rely on a recovery if it fails.
+        current.finish_writes()?;
+    }
     let Some(state) = current.image_mut().journey.way_back.take() else {
         current.set_journal(None);
         return current.deputy().commit();

@@ -90,7 +90,9 @@ impl Patches {
     ) -> io::Result<()> {
         let (fd, site) = (call.fd(), call.ip().wrapping_sub(CALL_LEN));
         let (permitted, table) = ((fd, permit_address(stub, fd)), stub + LAST_WRITES);
-        let code = |displaced: &[u8]| bypass::code_for_buffer((displaced, site), permitted, table, &sources);
+        let code = |displaced: &[u8]| {
+            bypass::code_for_buffer((displaced, site), permitted, table, &sources)
+        };
         match (0..bypass::WAITS).contains(&fd.0) && self.install((stub, call), code) {
             true => self.permit(fd, permit),
             false => Ok(()),

@@ -5,7 +5,8 @@ use std::mem::offset_of;
 use rustix::fs::{OFlags, StatFs};
 
 pub(crate) use super::stage::file_format::FileState;
-use crate::sys::filesystems::Filesystem;
+use crate::sys::btrfs::Volume;
+use crate::sys::filesystems::{Filesystem, WriteLimits};
 use crate::sys::mem::word64;
 
 /// The unit of the limits in a `struct if_dqblk`.
@@ -14,6 +15,10 @@ const QUOTA_BLOCK: u64 = 1024;
 /// The access mode with both bits allows neither reads nor writes.
 pub(crate) fn is_writable(flags: OFlags) -> bool {
     [OFlags::WRONLY, OFlags::RDWR].contains(&(flags & OFlags::ACCMODE))
+}
+
+fn is_unreadable(quota: &[u64; 9]) -> bool {
+    quota.starts_with(&FileState::UNREADABLE_QUOTA)
 }
 
 impl FileState {
@@ -33,7 +38,28 @@ impl FileState {
         OFlags::from_bits_retain(self.flags as u32)
     }
 
-    /// How many bytes can be written before the filesystem or a quota is full. It is 0 if a write may
+    pub(crate) fn write_limits(&self) -> Option<WriteLimits> {
+        let statfs = self.statfs.map(u64::to_le_bytes).concat();
+        match Filesystem::parse(&statfs).write_limits()? {
+            WriteLimits::Shown if self.quotas.iter().any(is_unreadable) => {
+                Some(WriteLimits::Hidden)
+            }
+            limits => Some(limits),
+        }
+    }
+
+    /// Its volume, if it is on Btrfs or may be. Overlayfs reports the inodes of its upper filesystem, of
+    /// which Btrfs counts none.
+    pub(crate) fn btrfs_volume(&self) -> Option<Volume> {
+        let field = |offset: usize| self.statfs[offset / size_of::<u64>()];
+        let is_btrfs = match field(offset_of!(StatFs, f_type)) as i64 {
+            libc::OVERLAYFS_SUPER_MAGIC => field(offset_of!(StatFs, f_files)) == 0,
+            kind => kind == libc::BTRFS_SUPER_MAGIC,
+        };
+        is_btrfs.then(|| Volume(field(offset_of!(StatFs, f_fsid)) as u32))
+    }
+
+    /// How many bytes can be written before the filesystem or a known quota is full. It is 0 if a write may
     /// fail for another reason, or has to wait for the storage.
     pub(crate) fn room_for_buffered_writes(&self) -> u64 {
         let statfs = self.statfs.map(u64::to_le_bytes).concat();
@@ -45,13 +71,14 @@ impl FileState {
             && field(offset_of!(StatFs, f_flags)) & libc::ST_SYNCHRONOUS == 0;
         if !is_buffered
             || self.size_limit[0] != libc::RLIM_INFINITY
-            || !Filesystem::parse(&statfs).shows_write_limits()
+            || self.write_limits().is_none()
         {
             return 0;
         }
         let free =
             field(offset_of!(StatFs, f_bavail)).saturating_mul(field(offset_of!(StatFs, f_frsize)));
-        let quotas = self.quotas.iter().flat_map(|&[hard, soft, used, ..]| {
+        let known = self.quotas.iter().filter(|it| !is_unreadable(it));
+        let quotas = known.flat_map(|&[hard, soft, used, ..]| {
             let limits = [hard, soft].into_iter().filter(|limit| *limit != 0);
             limits.map(move |limit| limit.saturating_mul(QUOTA_BLOCK).saturating_sub(used))
         });
@@ -97,8 +124,8 @@ mod tests {
         assert_eq!(room(|it| it.size_limit[0] = 1 << 40), 0);
     }
 
-    /// The room where quotactl(2) has these results for each kind of quota, and no limits.
-    fn room_with(info: [i32; 3], quota: [i32; 2]) -> u64 {
+    /// Whether the limits are shown where quotactl(2) has these results for each kind of quota.
+    fn shows_limits(info: [i32; 3], quota: [i32; 2]) -> bool {
         let quotactl = |command: u64, _, _| {
             let errors = match (command >> 8) as i32 {
                 libc::Q_GETINFO => &info[..],
@@ -107,20 +134,36 @@ mod tests {
             };
             -i64::from(errors[command as u8 as usize])
         };
-        room(|it| super::super::stage::files::read_quotas(it, quotactl))
+        let mut state = state();
+        super::super::stage::files::read_quotas(&mut state, quotactl);
+        assert_eq!(state.room_for_buffered_writes(), 4_096_000);
+        state.write_limits() == Some(WriteLimits::Shown)
     }
 
     #[test]
-    fn a_quota_that_cannot_be_read_leaves_no_room() {
+    fn a_quota_that_cannot_be_read_is_a_hidden_limit() {
         use libc::{EINVAL, ENOSYS, EPERM, ESRCH};
-        assert_ne!(room_with([ENOSYS; 3], [ENOSYS; 2]), 0);
-        assert_ne!(room_with([ESRCH, ESRCH, EINVAL], [EPERM; 2]), 0);
-        assert_ne!(room_with([0, 0, ESRCH], [0, 0]), 0);
+        assert!(shows_limits([ENOSYS; 3], [ENOSYS; 2]));
+        assert!(shows_limits([ESRCH, ESRCH, EINVAL], [EPERM; 2]));
+        assert!(shows_limits([0, 0, ESRCH], [0, 0]));
         // Another user's, another group's, a project's, and a seccomp filter.
-        assert_eq!(room_with([0, ESRCH, ESRCH], [EPERM, ESRCH]), 0);
-        assert_eq!(room_with([0, 0, ESRCH], [0, EPERM]), 0);
-        assert_eq!(room_with([ESRCH, ESRCH, 0], [ESRCH; 2]), 0);
-        assert_eq!(room_with([EPERM; 3], [EPERM; 2]), 0);
+        assert!(!shows_limits([0, ESRCH, ESRCH], [EPERM, ESRCH]));
+        assert!(!shows_limits([0, 0, ESRCH], [0, EPERM]));
+        assert!(!shows_limits([ESRCH, ESRCH, 0], [ESRCH; 2]));
+        assert!(!shows_limits([EPERM; 3], [EPERM; 2]));
+    }
+
+    #[test]
+    fn some_filesystems_hide_their_limits() {
+        for (kind, limits) in [
+            (libc::BTRFS_SUPER_MAGIC, WriteLimits::Hidden),
+            (libc::OVERLAYFS_SUPER_MAGIC, WriteLimits::Hidden),
+            (libc::NFS_SUPER_MAGIC, WriteLimits::OnServer),
+        ] {
+            let mut state = state();
+            state.statfs[0] = kind as u64;
+            assert_eq!(state.write_limits(), Some(limits));
+        }
     }
 
     #[test]
@@ -131,11 +174,7 @@ mod tests {
         for flags in [libc::O_RDONLY, libc::O_ACCMODE, libc::O_PATH] {
             assert_eq!(room(|it| it.flags = flags.into()), 0);
         }
-        for kind in [
-            libc::FUSE_SUPER_MAGIC,
-            libc::BTRFS_SUPER_MAGIC,
-            libc::NFS_SUPER_MAGIC,
-        ] {
+        for kind in [libc::FUSE_SUPER_MAGIC, libc::PROC_SUPER_MAGIC] {
             assert_eq!(room(|it| it.statfs[0] = kind as u64), 0);
         }
         let flags = offset_of!(StatFs, f_flags) / 8;

@@ -119,6 +119,9 @@ requests! {
     "mosusage", 0, PLAIN => ReportUsage(usage: Usage = ARG) -> bool;
     /// The flags with which a recovery could open this file again after a close.
     "mosreopens", 0, PLAIN => ReopenFlags(fd: Fd = ARG) -> u32;
+    /// Whether writes may be deferred in spite of hidden limits: no deferred write of the job has failed,
+    /// and the `sys::btrfs::Volume`, if any, has this much room in each qgroup.
+    "mosdefers", 0, PLAIN => MayDeferWrites(is_btrfs: bool = MODE, volume: u32 = LOW, room_mb: u32 = HIGH) -> bool;
     /// Whether the job was started in this session, and on its controlling terminal.
     "mosterminal", 0, PLAIN => IsJobTerminal(session: u32 = ARG) -> bool;
     /// Returns the worker's channel, or fails if its task is not repeatable.

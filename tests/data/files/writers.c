@@ -7,6 +7,10 @@
  *   mail                        A writer on node 2 tells a reader on node 3 the size of "out", through a mailbox.
  *   fill [told]                 Writes "out" until that fails. With "told", it first writes a little and waits for a line.
  *   mapped                      Maps "out" on node 2, writes to it, and prints the mapping.
+ *   stamps                      Checks that no file changes after its close.
+ *   unwritable                  Checks that writes without write access fail.
+ *   signalled                   Ends writers on node 2 with fatal signals, and checks that each has left whole writes.
+ *   refill                      Five times, moves to node 2 and writes "out" until the disk is full. Checks each size.
  *   records COUNT TAG           Appends numbered records to "out", and then makes the directory "done". */
 #include "../guests/t.h"
 #include <linux/futex.h>
@@ -307,6 +311,77 @@ static void write_mapped(void) {
     puts(*(volatile char *)mapping == 'n' ? "new" : "old");
 }
 
+static long write_by(int way, int fd, long offset) {
+    struct iovec part = {data, 100};
+    return way == 0 ? write(fd, data, 100) : way == 1 ? pwrite(fd, data, 100, offset) : writev(fd, &part, 1);
+}
+
+static void stamps(void) {
+    for (int round = 0; round < 18; round++) {
+        int fd = open("out", O_WRONLY | O_CREAT | O_TRUNC, 0644), ending = round / 3 % 3;
+        struct timespec closed;
+        struct stat status;
+        for (int i = 0; i < (round < 9 ? 1 : 200); i++)
+            EQ(write_by(round % 3, fd, 100 * i), 100);
+        CHECK((ending == 0 ? close(fd) : ending == 1 ? dup2(2, fd) : syscall(SYS_close_range, fd, fd, 0)) >= 0);
+        syscall(SYS_clock_gettime, CLOCK_REALTIME, &closed);
+        /* Files get coarse times. Any intercepted syscall would send the writes sooner. */
+        for (double start = t_now(); t_now() < start + 0.02;) {}
+        EQ(stat("out", &status), 0);
+        long closed_ns = closed.tv_sec * 1000000000 + closed.tv_nsec;
+        CHECK(status.st_mtim.tv_sec * 1000000000 + status.st_mtim.tv_nsec <= closed_ns);
+        CHECK(status.st_ctim.tv_sec * 1000000000 + status.st_ctim.tv_nsec <= closed_ns);
+    }
+}
+
+static void unwritable(void) {
+    static const int modes[] = {O_ACCMODE, O_ACCMODE | O_APPEND, O_RDONLY, O_PATH | O_WRONLY};
+    for (int i = 0; i < 4; i++) {
+        int fd = open("out", modes[i] | O_CREAT, 0644);
+        for (int n = 0; n < 30; n++)
+            FAILS(write_by(n % 3, fd, 0), EBADF);
+        if (modes[i] != O_RDONLY)
+            FAILS(read(fd, buffer, 1), EBADF);
+        EQ(close(fd), 0);
+    }
+    EQ(open("/proc/self/whereami", 0), 2);
+}
+
+/* The signal comes when the file has just grown, and so usually during a batch. */
+static void end_writers(void) {
+    static const int signals[] = {SIGTERM, SIGHUP, SIGUSR2, SIGALRM, 40};
+    for (int round = 0; round < 10; round++) {
+        int fd = open("out", O_WRONLY | O_CREAT | O_TRUNC, 0644), signo = signals[round % 5], writer = fork(), ending;
+        struct stat status = {0};
+        if (!writer) {
+            prctl(PR_SET_PDEATHSIG, SIGKILL), signal(signo, SIG_DFL);
+            EQ(open("/proc/self/migrate", O_WRONLY | O_CREAT, 2), 0);
+            for (fd = open("out", O_WRONLY | (round % 2 ? O_APPEND : 0));;)
+                EQ(write(fd, data, 30001), 30001);
+        }
+        while (!fstat(fd, &status) && status.st_size < 1000000)
+            EQ(waitpid(writer, NULL, WNOHANG), 0), usleep(20);
+        CHECK(!kill(writer, signo) && wait(&ending) == writer && WTERMSIG(ending) == signo);
+        CHECK(!fstat(fd, &status) && !close(fd));
+        EQ(status.st_size % 30001, 0);
+    }
+}
+
+static void refill(void) {
+    for (int round = 0; round < 5; round++) {
+        struct stat status;
+        long total = 0, count;
+        EQ(open("/proc/self/migrate", O_WRONLY | O_CREAT, 2), 0);
+        int fd = open("out", O_WRONLY | O_CREAT | O_EXCL, 0644);
+        while ((count = write(fd, data + total % 1000, 1000)) > 0)
+            for (double start = (total += count, t_now()); t_now() < start + 2e-5;) {}
+        CHECK(errno == ENOSPC && !fstat(fd, &status) && !close(fd));
+        EQ(status.st_size, total);
+        sprintf(buffer, "../full%d", round);
+        EQ(unlink("out"), 0), EQ(mkdir(buffer, 0755), 0), await((int[]){0});
+    }
+}
+
 int main(int argc, char **argv) {
     for (long i = 0; i < LARGE; i++)
         data[i] = 'a' + i * i / 7 % 26;
@@ -320,6 +395,14 @@ int main(int argc, char **argv) {
         mail();
     else if (!strcmp(argv[1], "mapped"))
         write_mapped();
+    else if (!strcmp(argv[1], "stamps"))
+        stamps();
+    else if (!strcmp(argv[1], "unwritable"))
+        unwritable();
+    else if (!strcmp(argv[1], "signalled"))
+        end_writers();
+    else if (!strcmp(argv[1], "refill"))
+        refill();
     else if (!strcmp(argv[1], "fill"))
         fill(argc > 2);
     else if (!strcmp(argv[1], "records"))

@@ -1,10 +1,12 @@
 //! Copies private files to this node, and reserves space at home for their growth.
 
-use std::fs::OpenOptions;
+use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
 use std::os::fd::{AsFd, AsRawFd};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
+
+use rustix::fs::{Mode, OFlags};
 
 use super::{BLOCK, Description, FileId, LocalFile, MAX_SIZE, NEEDS_HOME, TRANSFER_SIZE};
 use crate::guest::fs::open_args;
@@ -150,12 +152,10 @@ impl PrivateFiles {
         else {
             return Ok(false);
         };
-        let (access, append) = (flags & 3, flags as u64 & abi::O_APPEND);
-        let opened = OpenOptions::new()
-            .read(access != 1)
-            .write(access != 0)
-            .custom_flags(append as i32)
-            .open(format!("/proc/self/fd/{}", local.contents.as_raw_fd()));
+        let flags = OFlags::from_bits_retain(flags as u32) & (OFlags::ACCMODE | OFlags::APPEND);
+        let path = format!("/proc/self/fd/{}", local.contents.as_raw_fd());
+        let opened = rustix::fs::open(path, flags | OFlags::CLOEXEC, Mode::empty());
+        let opened = opened.map(File::from).map_err(io::Error::from);
         let installed = opened.and_then(|mut file| {
             file.seek(SeekFrom::Start(offset as u64))?;
             current.install_fd(call, file.as_fd(), fd).map(|()| file)
@@ -175,7 +175,7 @@ impl PrivateFiles {
             Description {
                 id,
                 file,
-                appends: append != 0,
+                appends: flags.contains(OFlags::APPEND),
                 is_duplicated: false,
             },
         );

@@ -4,6 +4,7 @@ use super::FdTable;
 use super::write_rate::WriteRate;
 use crate::guest::task::FileStat;
 use crate::sys::abi::*;
+use crate::sys::btrfs::Volume;
 use crate::sys::ids::Fd;
 use crate::syscall::foregone::Shown;
 use crate::wire::shortcut::Key;
@@ -44,6 +45,9 @@ pub struct Descriptor {
     pub file: Option<u64>,
     /// No other fd in any process shares its file offset.
     pub is_exclusive: bool,
+    /// Only those writes to it are deferred that a recovery can undo.
+    pub(crate) has_hidden_limits: bool,
+    pub(crate) btrfs_volume: Option<Volume>,
     /// Home has mapped it privately with each of [`Descriptor::PROTECTIONS`].
     pub is_mappable: bool,
     /// The warden has said that it is not a private file.

@@ -13,6 +13,7 @@ use crate::home::warden::placement::Renewal;
 use crate::home::warden::tree::Request;
 use crate::image::store::journal;
 use crate::sys::ids::{Fd, Pid};
+use crate::sys::btrfs::Volume;
 use crate::sys::{locks, process, procfs, tracked};
 use crate::wire::control::Target;
 use crate::wire::events::{Change, Event};
@@ -52,6 +53,10 @@ impl Warden {
             ReopenFlags(fd) => {
                 let flags = reopen_flags(pid, fd.0).filter(|_| self.followers.may_close(pid, fd));
                 flags.map_or(-1, i64::from).pack()
+            }
+            MayDeferWrites(is_btrfs, volume, room_mb) => {
+                let has_room = !is_btrfs || Volume(volume).room() >> 20 >= room_mb.into();
+                (has_room && !self.losses.has_any_failed_write).pack()
             }
             IsJobTerminal(id) => self.tree.stderr().is_terminal_session(id as i32).pack(),
             JournalMayGrow(fd) => self.may_journal_grow(pid, fd).pack(),

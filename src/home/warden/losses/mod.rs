@@ -51,10 +51,13 @@ pub(super) struct Losses {
     probes: HashMap<Ipv4Addr, (Instant, bool)>,
     /// Entries expire, because pids are reused.
     lost: HashMap<Pid, Instant>,
+    /// A deferred write of some process has failed.
+    pub(super) has_any_failed_write: bool,
 }
 
 impl Losses {
     pub(super) fn on_report(&mut self, tree: &Tree, host: HostId, pid: Pid, cause: &str) {
+        self.has_any_failed_write |= cause.starts_with(WRITE_FAILED);
         self.reports.retain(|pid, _| tree.is_alive(*pid));
         if let Some(process) = tree.get(pid).filter(|it| it.is_alive()) {
             let (nmigs, cause) = (process.settings().nmigs, format!("{cause:.200}"));

@@ -19,6 +19,9 @@ pub(crate) struct FileState {
 }
 
 impl FileState {
+    /// The hard limit, the soft limit and the bytes used that stand for a quota that cannot be read.
+    pub const UNREADABLE_QUOTA: [u64; 3] = [1, 1, u64::MAX];
+
     pub fn is_regular(&self) -> bool {
         self.stat[3] & 0o170_000 == 0o100_000
     }

@@ -55,6 +55,20 @@ pub unsafe fn write_records(nr: u64, args: [u64; 6], count: impl Fn(i64)) -> i64
     0
 }
 
+/// How far the offset lies beyond the end of the file. NFS drops the data that its server has refused.
+pub fn dropped_bytes(fd: u64) -> u64 {
+    let mut stat = [0u64; 18];
+    // SAFETY: these syscalls write only `stat`.
+    let call = |nr, a, b| unsafe { syscall(nr, [fd, a, b, 0, 0, 0]) };
+    match (
+        call(SYS_FSTAT, &raw mut stat as u64, 0),
+        call(SYS_LSEEK, 0, SEEK_CUR),
+    ) {
+        (0, offset @ 0..) => (offset as u64).saturating_sub(stat[6]),
+        _ => 0,
+    }
+}
+
 /// The type, owners, inode number and size in the layout of `struct stat`. Unlike fstat(2), this does not
 /// make NFS write the file back.
 fn read_cached_status(fd: u64, stat: &mut [u64; 18]) {
@@ -92,8 +106,7 @@ pub fn read_quotas(state: &mut FileState, quotactl: impl Fn(u64, u64, u64) -> i6
             quotactl(GET_USER_QUOTA + kind as u64, *owner, quota) == 0
         });
         if !is_read {
-            // The hard limit, the soft limit and the bytes used.
-            state.quotas[0][..3].copy_from_slice(&[1, 1, u64::MAX]);
+            state.quotas[0][..3].copy_from_slice(&FileState::UNREADABLE_QUOTA);
             return;
         }
     }

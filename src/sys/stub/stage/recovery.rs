@@ -145,6 +145,12 @@ impl Base {
             .store(saved.map_or(u64::MAX, |()| len), SeqCst);
     }
 
+    /// Removes bytes that a file has lost from [`APPENDED`], unless some precede the last point.
+    pub fn uncount(self, len: u64) {
+        let appended = self.first().word(APPENDED);
+        let _ = appended.fetch_update(SeqCst, SeqCst, |it| it.checked_sub(len));
+    }
+
     /// A child that still has its parent's journal has had no effect. It leaves a marker there and
     /// dies, so that the parent's recovery repeats the fork. Returns false for any other process.
     fn cancel_fork(self) -> bool {

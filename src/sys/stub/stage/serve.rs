@@ -66,6 +66,9 @@ pub unsafe extern "C" fn run_list(mut entry: *mut ListEntry) -> i64 {
                 nr => syscall(nr, args),
             };
             if result < 0 && flags & REQUIRED != 0 {
+                if args[4] != 0 {
+                    Base::new(args[4]).uncount(files::dropped_bytes(args[0]));
+                }
                 let (fd, errno) = (args[0] as i32, -result as u16);
                 return Failure { fd, errno }.encode();
             }

@@ -292,6 +292,17 @@ fn nothing_follows_a_required_syscall_that_fails() {
 }
 
 #[test]
+fn bytes_beyond_the_end_of_a_file_were_dropped() {
+    let mut file = crate::sys::nameless::create(&std::env::temp_dir()).unwrap();
+    file.write_all(b"abcdef").unwrap();
+    let dropped = [9, 6, 2].map(|size| {
+        file.set_len(size).unwrap();
+        files::dropped_bytes(file.as_raw_fd() as u64)
+    });
+    assert_eq!(dropped, [0, 0, 4]);
+}
+
+#[test]
 fn the_cached_status_agrees_with_the_whole_one() {
     let file = std::fs::File::open("/etc/passwd").unwrap();
     let [whole, cached] = [true, false].map(|is_new| {
