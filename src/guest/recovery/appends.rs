@@ -124,7 +124,12 @@ impl Appends {
         let expected = history
             .expected_size
             .replace(target.size.max(start.saturating_add(len)));
-        history.is_shared |= expected.is_some_and(|size| size != target.size);
+        let has_changed = expected.is_some_and(|size| size != target.size);
+        if has_changed && target.size == 0 {
+            // The process itself has probably replaced the file, so only this write needs a point.
+            return Ok(None);
+        }
+        history.is_shared |= has_changed;
         // A file of procfs or sysfs has no blocks, and cannot be truncated.
         let is_stored = stat.blocks > 0 || stat.size == 0 && word64(statfs, TOTAL_BLOCKS) > 0;
         Ok((start == target.size && is_stored).then_some(target))
