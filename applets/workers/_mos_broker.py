@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
     from _mos_snapshot import StartState
     from _mos_supervisor import Supervisor
+    from _mos_template import Template
 
 # Tasks beyond this many bytes in all are kept in files.
 MAX_KEPT = 64 << 20
@@ -38,14 +39,18 @@ MIN_TASK = 16
 
 
 class Worker:
-    def __init__(self, process: Any, lost: Worker | None) -> None:
+    def __init__(
+        self, process: Any, lost: Worker | None, template: Template | None
+    ) -> None:
         self.socket, far = socket_pair()
         self.socket.setblocking(False)
         process._mos_channel = sibling(process, ".connection").Connection(far.detach())
         self.stream, self.events = Stream(self.socket.fileno()), select.EPOLLIN
         self.pid, self.is_exempt = 0, False
         self.task: Kept | None = None
+        # What its replacement starts from. Only a forked worker has a template.
         self.state: StartState | None = None
+        self.template = template
         self.idle_losses: int = lost.idle_losses if lost else 0
         self.owes_repeat, self.has_started = bool(lost), False
         # None while it uses the broker.
@@ -141,10 +146,7 @@ class Broker:
         task = self.take_task(worker)
         if is_replaced and task and task.size >= MIN_TASK:
             warden.about_worker(worker.pid, warden.REPEATED)
-            text = f"repeating the task of process {worker.pid}"
-            if self.pool.recycles and self.supervisor.method == "fork":
-                text += "; its replacement is forked from the program's current state"
-            warden.tell_user(text)
+            warden.tell_user(f"repeating the task of process {worker.pid}")
         if is_replaced and task:
             self.repeats.append(task)
         with self.supervisor.lock:
@@ -275,7 +277,7 @@ class Broker:
     def serve(self, worker: Worker, flags: int, payload: memoryview) -> None:
         if not worker.has_started:
             worker.has_started = True
-            self.supervisor.on_ready()
+            self.supervisor.on_ready(worker)
         if flags & protocol.WITHDRAWS and worker in self.idle:
             self.idle.remove(worker)
             worker.stream.send(memoryview(b""))

@@ -7,6 +7,7 @@ this fails its jobs, and abandons its queues and the threads that use them.
 from __future__ import annotations
 
 import functools
+from _thread import RLock
 from collections import deque
 from contextlib import suppress
 from time import sleep
@@ -57,9 +58,11 @@ class ThreadPoolAdapter:
 
     def __init__(self, pool: Any, growth: Any) -> None:
         self.growth, self.submitted, self.finished = growth, 0, 0
-        self.list = pool._pool
+        # The size with which the pool was made, and a lock that is held while it starts workers.
+        self.size, self.starting = growth.size, RLock()
+        self.list, self.notifier = pool._pool, pool._change_notifier
         self.list.adapter, pool._processes = self, growth.size
-        put, get, notifier = pool._quick_put, pool._quick_get, pool._change_notifier
+        put, get, notifier = pool._quick_put, pool._quick_get, self.notifier
         notifier._mos_growth = growth
 
         def put_and_count(task: object) -> None:
@@ -77,6 +80,21 @@ class ThreadPoolAdapter:
 
         if growth.is_limited():
             pool._quick_put, pool._quick_get = put_and_count, get_and_count
+
+    def has_vacancy(self) -> bool:
+        return False
+
+    def fill(self, size: int, start_one: Callable[[], None]) -> None:
+        """A program may enlarge its pool through _processes. It then gets all of its workers at once."""
+        growth, is_enlarged = self.growth, size > self.size
+        with self.starting:
+            if is_enlarged:
+                growth.allowed = growth.size
+            wanted = size if is_enlarged else min(size, growth.allowed)
+            while len(self.list) < wanted or self.has_vacancy():
+                start_one()
+        if is_enlarged:  # The worker handler must watch the new workers.
+            self.notifier.put(None)
 
     def maintain(self, reap: Callable[[Any], bool], fill: Callable[[], None]) -> None:
         reap(self.list)
@@ -116,6 +134,10 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
 
     def workers(self) -> list[Any]:
         return list(self.list)
+
+    def has_vacancy(self) -> bool:
+        """The pool itself restores only the size with which it was made."""
+        return bool(self.supervisor.vacancies)
 
     def maintain(self, reap: Callable[[Any], bool], fill: Callable[[], None]) -> None:
         supervisor, before = self.supervisor, self.workers()
@@ -254,9 +276,13 @@ def install(module: ModuleType) -> None:
     join, map_async = cls.join, cls._map_async
 
     def start_allowed(ctx: Any, kind: Any, size: int, workers: Any, *rest: Any) -> None:
-        adapter = adapter_of(workers)
-        while len(workers) < (adapter.growth.allowed if adapter else size):
+        def start_one() -> None:
             start_workers(ctx, kind, len(workers) + 1, workers, *rest)
+
+        if adapter := adapter_of(workers):
+            adapter.fill(size, start_one)
+        else:
+            start_workers(ctx, kind, size, workers, *rest)
 
     def maintain_with_adapter(*args: Any) -> None:
         if adapter := adapter_of(args[3]):

@@ -63,8 +63,9 @@ class Supervisor:
         self.source: Source | None = None
         # Gives a late worker what the first ones have inherited through a fork.
         self.template: Template | None = None
-        # The workers whose replacements would need it, and the lost ones that have none yet.
-        self.inheritors: set[Worker] = set()
+        # The replaceable workers that share each template. One that is forked later has its own.
+        self.inheritors: dict[Template, set[Worker]] = {}
+        # The lost workers that have no replacement yet.
         self.vacancies: deque[Worker] = deque()
         self.error: WorkerLostError | None = None
         self.is_closed = self.is_starting = False
@@ -103,26 +104,25 @@ class Supervisor:
             self.policy = Policy(pool, self.method)
         if self.policy or self.growth.is_limited() or pool.has_transient_workers:
             self.source = Source(process, self.method)
-        starts_late = self.growth.is_limited() or self.policy and not pool.recycles
-        if starts_late and self.forks_at_once():
+        starts_late = self.growth.is_limited() or self.policy
+        if starts_late and self.method == "fork" and pool.starts_at_once(self.method):
             with suppress(OSError):
                 self.template = None if has_green_threads() else Template()
-            if not self.template:
+            if self.template:
+                self.inheritors[self.template] = set()
+            else:
                 self.growth.allowed = self.growth.size
-
-    def forks_at_once(self) -> bool:
-        return self.method == "fork" and self.pool.starts_at_once(self.method)
 
     def launch(self, process: Any, start: Start, lost: Worker | None) -> None:
         is_first = not lost and self.started < self.growth.allowed
-        inherits = (is_first or lost in self.inheritors) and self.forks_at_once()
-        state, template = self.give_state(process, lost, is_first), self.template
-        worker = self.connect(process, lost)
+        state = self.give_state(process, lost, is_first)
+        template = lost.template if lost else self.template if is_first else None
+        is_late = bool(template) and self.is_running
+        worker = self.connect(process, lost, template)
+        template = worker.template if worker else template
         try:
-            if template and inherits:
-                template.start(process, start, self.is_running)
-            elif inherits and lost:
-                raise OSError("it might inherit other data")
+            if template:
+                template.start(process, start, is_late)
             else:
                 start(process)
         finally:
@@ -131,15 +131,15 @@ class Supervisor:
         with self.lock:
             self.started += is_first
             if lost and self.vacancies:
-                self.inheritors.discard(self.vacancies.popleft())
+                self.forget_inheritor(self.vacancies.popleft())
             if worker and self.broker:
                 worker.pid, worker.state, process._mos_worker = (
                     process.pid,
                     state,
                     worker,
                 )
-                if inherits and not self.pool.recycles:
-                    self.inheritors.add(worker)
+                if template:
+                    self.inheritors.setdefault(template, set()).add(worker)
                 self.broker.add(worker)
         if hook.repeats_tasks and not worker:
             # If it is lost, the warden then suggests --retry-tasks.
@@ -191,7 +191,9 @@ class Supervisor:
                 self.started = remaining
                 self.delayed.clear()
 
-    def connect(self, process: Any, lost: Worker | None) -> Worker | None:
+    def connect(
+        self, process: Any, lost: Worker | None, template: Template | None
+    ) -> Worker | None:
         """Returns None for an ordinary worker, which uses the pool's queues."""
         if not self.policy:
             return None
@@ -202,8 +204,10 @@ class Supervisor:
             needed = 2 * max(self.growth.size - self.started - 1, 0)
             if not lost and lowest_free + needed > os.sysconf("SC_OPEN_MAX") * 3 // 4:
                 return None
+            if self.method == "fork" and not template:
+                template = Template()
             self.broker = self.broker or Broker(self, self.policy)
-            worker = Worker(process, lost)
+            worker = Worker(process, lost, template)
         except OSError:
             if lost:
                 raise
@@ -218,7 +222,7 @@ class Supervisor:
             self.is_running = True
             if self.broker:
                 self.thread = self.broker.start()
-            self.update_template()
+            self.update_templates()
 
     def grow(self, fill: Callable[[], object]) -> None:
         """fill() starts the workers that are allowed by now."""
@@ -259,20 +263,30 @@ class Supervisor:
     def expects_workers(self) -> bool:
         return self.is_starting or bool(self.vacancies)
 
-    def update_template(self) -> None:
-        is_needed = self.inheritors or self.started < self.growth.size
-        if self.template and self.is_running and (self.is_closed or not is_needed):
-            template, self.template = self.template, None
-            template.release()
-        elif self.template and self.started >= self.growth.size:
-            self.template.watch([it.pid for it in self.inheritors])
+    def forget_inheritor(self, worker: Worker) -> None:
+        if worker.template in self.inheritors:
+            self.inheritors[worker.template].discard(worker)
+        worker.template = None
 
-    def on_ready(self) -> None:
+    def update_templates(self) -> None:
+        for template, workers in list(self.inheritors.items()):
+            has_delayed = template is self.template and self.started < self.growth.size
+            if self.is_running and (self.is_closed or not (workers or has_delayed)):
+                del self.inheritors[template]
+                if template is self.template:
+                    self.template = None
+                template.release()
+            elif not has_delayed:
+                template.watch([it.pid for it in workers])
+
+    def on_ready(self, worker: Worker) -> None:
         """A worker has run its startup code. The program may know when the last has closed a file."""
         with self.lock:
-            template = self.template
-            is_last = all(it.has_started for it in self.inheritors)
-        if is_last and self.pool.has_initializer and template:
+            template = worker.template
+            if template not in self.inheritors:
+                return
+            is_last = all(it.has_started for it in self.inheritors[template])
+        if is_last and self.pool.has_initializer:
             template.ask("close_unused_files")
 
     def on_exit(self, worker: Worker) -> bool:
@@ -302,8 +316,8 @@ class Supervisor:
         """The worker has ended, or uses the pool's queues from now on."""
         with self.lock:
             worker.state = None
-            self.inheritors.discard(worker)
-            self.update_template()
+            self.forget_inheritor(worker)
+            self.update_templates()
 
     def is_replaced(self, process: Any) -> bool | None:
         """For a worker that has exited. Returns None if the broker has yet to read its last message.
@@ -357,7 +371,7 @@ class Supervisor:
             self.vacancies.clear()
             self.delayed.clear()
             self.growth.close()
-            self.update_template()
+            self.update_templates()
 
     def finish(self) -> None:
         """Call when the workers have ended. Afterwards the pool has no thread or fd of the hook."""

@@ -1,7 +1,8 @@
-"""Starts late workers of a pool that forks, as if they had been started with the first ones.
+"""Starts late workers of a pool that forks, as if they had been started with an earlier one.
 
 A worker inherits globals, fds, the environment and the working directory, all of which the program may
-change once it has its pool. A template is a copy of the first worker from before it has run anything.
+change once it has its pool. A template is a copy of a worker from before it has run anything.
+The first workers share one, and a replaceable worker that is forked later has its own.
 It is an orphan, so that the program does not see it. It starts the late workers as its own children,
 reports their exit codes and CPU time, and closes each file that the workers have closed.
 """
@@ -37,6 +38,8 @@ MAX_MESSAGE = 1 << 16
 CHECK_SECONDS, CHECK_PAUSE = 0.2, 50
 # The workers of a pool differ only in these.
 OWN_ATTRIBUTES = "_identity", "_mos_is_replacement", "_name"
+# loky gives each worker a lock. A replacement inherits the lost worker's, so the pool must use that one.
+EXIT_LOCK = "_worker_exit_lock"
 PACKAGES = "multiprocessing", "multiprocess"
 
 
@@ -117,7 +120,10 @@ class Template:
         self.is_forked = self.has_replied = False
         self.watched: list[int] = []
         self.has_more: bool | None = None
+        self.exit_lock: object = None
         self.socket, self.far = socket_pair(_socket.SOCK_SEQPACKET)
+        with suppress(ImportError):  # Otherwise fork() would import it in each worker.
+            hook.standard("ctypes")
 
     def ask(self, *request: object, fds: list[int] | None = None) -> Any:
         """Calls a method of Server. Returns None if the template has ended."""
@@ -130,15 +136,18 @@ class Template:
     def start(self, process: Any, start: Any, is_late: bool) -> None:
         if is_late:
             process._Popen = self.start_late
+            if self.exit_lock:
+                setattr(process, EXIT_LOCK, self.exit_lock)
         elif not self.is_forked:
             self.is_forked, process._mos_template = True, self.far
+            self.exit_lock = vars(process).get(EXIT_LOCK)
         try:
             start(process)
         finally:
             self.far.close()
             vars(process).pop("_Popen", None)
         if vars(process).pop("_mos_template", None):
-            # The pool notices the first worker's exit by the end of this pipe.
+            # The pool notices this worker's exit by the end of this pipe.
             self.ask("close_pipe", os.fstat(process.sentinel)[1:3])
 
     def start_late(self, process: Any) -> Popen:
@@ -337,7 +346,7 @@ def become_template(socket: Socket, process: Any, parent_sentinel: Any) -> None:
 
 
 def fork_from(process: Any, parent_sentinel: Any) -> None:
-    """Call in the first worker. It returns there, and in each late worker."""
+    """Call in the worker that the template copies. It returns there, and in each late worker."""
     socket, collects = vars(process).pop("_mos_template"), gc.isenabled()
     # Finalizers and signal handlers are for the program and its workers.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())

@@ -55,6 +55,11 @@ fn a_thread_pool_may_take_its_size_from_a_process_pool() {
 }
 
 #[test]
+fn a_program_may_enlarge_its_pool() {
+    run("unseen enlarged; replaced added_worker");
+}
+
+#[test]
 fn the_hook_neither_imports_nor_hides_the_programs_modules() {
     run("passes $python $data/neighbours.py");
 }
@@ -112,6 +117,11 @@ fn a_replacement_is_a_new_worker() {
 #[test]
 fn a_replacement_inherits_what_the_first_worker_did() {
     run("replaced first_state inherited_pipe redirected_pipe");
+}
+
+#[test]
+fn a_replacement_inherits_what_a_later_worker_did() {
+    run("replaced later_forks; with_joblib; replaced forked_loky");
 }
 
 #[test]

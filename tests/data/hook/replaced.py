@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 
 FORK, SPAWN = map(multiprocessing.get_context, ["fork", "spawn"])
-settings = None
+barrier = settings = None
 
 
 def kill_guest():
@@ -106,6 +106,77 @@ def first_state():
             value["phase"] = os.environ["PHASE"] = "after"
             result = after_loss(pool.apply_async(state).get)
         assert result == ("before", "before", os.getcwd()), (method, result)
+
+
+def inherited():
+    lose_once()
+    return settings, multiprocessing.current_process().settings[0]
+
+
+def change(value, name):
+    global settings
+    settings = value[0] = name
+
+
+def check_inherited(submit, value, name):
+    """The worker was forked in the phase with this name. Its replacement is lost too."""
+    change(value, "later")
+    for _ in range(2):
+        assert (result := after_loss(submit(inherited))) == (name, name), result
+
+
+def later_forks():
+    """A pool forks a new worker after the last task of one, and after a crash."""
+    value = [None]
+    for tasks, name in (3, "first"), (3, "recycled"), (None, "crashed"):
+        change(value, "first")
+        with FORK.Pool(1, keep_in_process, [value], tasks) as pool:
+            if name != "first":
+                change(value, name)
+                (worker,) = pool._pool
+                if tasks:
+                    pool.map(abs, range(tasks), 1)
+                else:
+                    pool.apply_async(os._exit, [1])
+                while pool._pool in ([], [worker]):
+                    time.sleep(0.02)
+            check_inherited(lambda it: pool.apply_async(it).get, value, name)
+
+
+def forked_loky():
+    """Its replacement exits when it is idle, as any worker does."""
+    from joblib.externals import loky
+
+    value = [None]
+    change(value, "first")
+    with loky.ProcessPoolExecutor(
+        1, context=FORK, timeout=1, initializer=keep_in_process, initargs=[value]
+    ) as executor:
+        future = executor.submit(eval, "__import__('__main__').inherited()")
+        (lock,) = (it._worker_exit_lock for it in executor._processes.values())
+        change(value, "later")
+        assert (result := after_loss(future.result)) == ("first", "first"), result
+        assert all(it._worker_exit_lock is lock for it in executor._processes.values())
+
+
+def meet(_):
+    """Only the added worker is lost."""
+    if settings == "added":
+        lose_once()
+    barrier.wait()
+    return settings
+
+
+def added_worker():
+    global barrier, settings
+    barrier, settings = FORK.Barrier(2), "first"
+    with FORK.Pool(1) as pool:
+        settings = "added"
+        pool._processes += 1
+        pool._repopulate_pool()
+        settings = "later"
+        result = after_loss(pool.map_async(meet, range(2), 1).get)
+    assert sorted(result) == ["added", "first"], result
 
 
 class Shards:

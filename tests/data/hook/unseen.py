@@ -214,6 +214,23 @@ def borrowed_sizes():
                 assert len(set(threads.map(meeting.wait, [60] * size))) == size
 
 
+def meet(_):
+    return barrier.wait(60)
+
+
+def enlarged():
+    """The pools of the default size may have delayed workers."""
+    global barrier
+    for make, size in (FORK.Pool, 1), (FORK.Pool, None), (ThreadPool, None):
+        count = (size or os.cpu_count()) + 1
+        barrier = FORK.Barrier(count)
+        with make(size) as pool:
+            pool._processes += 1
+            pool._repopulate_pool()
+            assert len(pool._pool) == count
+            assert len(set(pool.map(meet, range(count), 1))) == count
+
+
 if __name__ == "__main__":
     globals()[sys.argv[1]]()
     print("ok")

@@ -84,7 +84,7 @@ replacements() {
 on_request() {
     options=--retry-tasks
     for pool in pool executor spawn_pool; do gives right 1 $pool writes; wrote '1 1'; done
-    gives right 1 limited_pool later; says "forked from the program's current state"
+    gives right 1 limited_pool later
     gives right 1 pool first
     gives right 1 pool buffered; wrote 0
     for kind in half_sent writes_before_loss installed_handler; do gives right 1 pool $kind; done
