@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import os
 import select
+import sys
 from contextlib import nullcontext, suppress
 from itertools import compress
 from threading import RLock, current_thread
@@ -51,9 +52,17 @@ class ExecutorAdapter(Adapter):
         self.size = executor._max_workers
         # Whether tasks have failed because a worker has crashed by itself.
         self.has_crashed = False
-        if self.has_initializer and "_queue_management_thread" in self.state:
+        is_python_38 = "_queue_management_thread" in self.state
+        if self.has_initializer and is_python_38:
             # In Python 3.8, complete() could not be called.
             self.supervisor.growth.allowed = self.size
+        self.exit_check = None
+        if is_python_38:
+            # After shutdown(wait=False), the manager may end before the workers, and is not awaited.
+            # multiprocessing calls this at the exit, once it has joined them.
+            self.exit_check = sys.modules["multiprocessing.util"].Finalize(
+                None, self.record_loss, [self.supervisor], exitpriority=-1
+            )
         reader, close = self.results._reader, self.tasks.close
         reader._mos_adapter, self.await_result = self, poller(reader)
         reader._recv = functools.partial(reader._recv, read=self.read)
@@ -191,8 +200,7 @@ class ExecutorAdapter(Adapter):
                 kill_all(late)
         process.join(timeout)
 
-    def finish(self) -> None:
-        supervisor, reader = self.supervisor, self.results._reader
+    def record_loss(self, supervisor: Supervisor) -> None:
         with suppress(WorkerLostError):
             supervisor.check_workers()
             for it in self.last_workers:
@@ -200,8 +208,16 @@ class ExecutorAdapter(Adapter):
                     supervisor.is_replaced(it)
         self.last_workers = []
         supervisor.finish()
-        if supervisor.error and not self.has_crashed:
-            self.loss.record(supervisor.error)
+        with self.starting:
+            if supervisor.error and not (self.has_crashed or self.loss.error):
+                self.loss.record(supervisor.error)
+
+    def finish(self) -> None:
+        reader = self.results._reader
+        have_exited = all(it.exitcode is not None for it in self.workers())
+        self.record_loss(self.supervisor)
+        if self.exit_check and have_exited:
+            self.exit_check.cancel()
         del reader._mos_adapter, reader._recv, self.tasks.close, self.supervisor
 
 

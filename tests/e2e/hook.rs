@@ -141,7 +141,7 @@ fn a_loss_fails_a_program_that_leaves_its_executor_open() {
             timeout 120 mosrun --workers=2 -L -h --no-survive $python $data/replaced.py $1 >out 2>said
             [ $? = 1 ] && grep -q 'output may be missing' said || fail "$1: $(cat out said)"
         }
-        for case in unclosed closed_by_exit_handler; do
+        for case in unclosed closed_by_exit_handler closed_without_waiting; do
             fails $case
             [ "$(echo $(cat out unflushed))" = "ok kept" ] || fail "$case: $(cat out unflushed)"
         done

@@ -285,6 +285,10 @@ def closed_by_exit_handler():
     atexit.register(leave_open(partial(ProcessPoolExecutor, 1, SPAWN)).shutdown)
 
 
+def closed_without_waiting():
+    leave_open(partial(ProcessPoolExecutor, 1, SPAWN)).shutdown(wait=False)
+
+
 def unclosed_in_child():
     child = FORK.Process(target=unclosed)
     child.start()
