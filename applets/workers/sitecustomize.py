@@ -169,6 +169,8 @@ class WithheldLoader(Loader):
         # type: (Any) -> None
         module.__spec__.loader = self.loader
         sys.modules.update(withheld.pop(module.__name__))
+        if not getattr(StandardImports.local, "current", None):
+            restore_dependencies(module.__name__)
 
 
 class StandardImports:
@@ -187,7 +189,8 @@ class StandardImports:
 
     def __enter__(self):
         # type: () -> None
-        self.displaced = {it: sys.modules.pop(it) for it in self.own}
+        keys = [key for name in self.own for key in with_submodules(name)]
+        self.displaced = {it: sys.modules.pop(it) for it in keys}
         self.outer, self.local.current = getattr(self.local, "current", None), self
 
     def find_spec(self, name):
@@ -200,18 +203,42 @@ class StandardImports:
     def __exit__(self, *_):
         # type: (object) -> None
         self.local.current = self.outer
+        kept = []
         for name in self.found & set(sys.modules):
             # Another thread may be importing a part of this package.
             is_package = hasattr(sys.modules[name], "__path__")
-            if is_package and sys.modules["_thread"]._count():
-                spec = external.PathFinder.find_spec(name)
-                if spec and is_standard(spec):
-                    continue
-            keys = [it for it in list(sys.modules) if it.split(".")[0] == name]
+            is_shared = is_package and sys.modules["_thread"]._count()
+            if is_shared and name not in self.own and finds_standard(name):
+                kept.append(name)
+                continue
+            keys = with_submodules(name)
             withheld[name] = {it: sys.modules[it] for it in keys}
             for key in keys:
                 del sys.modules[key]
         sys.modules.update(self.displaced)
+        for name in kept:
+            restore_dependencies(name)
+
+
+def with_submodules(name):
+    # type: (str) -> list[str]
+    return [it for it in list(sys.modules) if it.split(".")[0] == name]
+
+
+def restore_dependencies(name):
+    # type: (str) -> None
+    """Restores the withheld modules that this module's globals come from, as running it would have.
+
+    cloudpickle copies a class whose module is not in sys.modules, which fails for _struct.Struct.
+    """
+    sources = set()
+    for key in with_submodules(name):
+        for value in list(getattr(sys.modules.get(key), "__dict__", {}).values()):
+            attribute = "__name__" if type(value) is type(sys) else "__module__"
+            sources.add(str(getattr(value, attribute, "")).split(".")[0])
+    for source in sources & set(withheld):
+        if finds_standard(source):
+            __import__(source)
 
 
 def find_standard_path():
@@ -234,18 +261,24 @@ def standard_spec(name):
     return external.PathFinder.find_spec(name, standard_path)
 
 
-def is_standard(spec):
-    # type: (Any) -> bool
-    origin = getattr(spec, "origin", None) or ""
-    return bool(origin) and any(
-        origin.startswith(it + "/" + spec.name) for it in standard_path
-    )
+def is_standard(name, file):
+    # type: (str, object) -> bool
+    path = os.path.normpath(str(file))
+    return any(path.startswith(it + "/" + name) for it in standard_path)
+
+
+def finds_standard(name):
+    # type: (str) -> bool
+    """Whether the program's search path leads to the standard module."""
+    spec = external.PathFinder.find_spec(name)
+    return bool(spec) and is_standard(name, spec.origin)
 
 
 def hides_standard(name):
     # type: (str) -> bool
-    spec = getattr(sys.modules[name], "__spec__", None)
-    return not is_standard(spec) and bool(standard_spec(name))
+    # site makes sys.path and each __file__ absolute, but not the origins of earlier modules.
+    file = getattr(sys.modules[name], "__file__", None)
+    return not is_standard(name, file) and bool(standard_spec(name))
 
 
 def standard(name):
@@ -313,7 +346,7 @@ class Finder:
             spec = self.find_elsewhere(name, path, target)
         if not spec:
             return None
-        if name in withheld and is_standard(spec):
+        if name in withheld and is_standard(name, spec.origin):
             spec.loader = WithheldLoader(spec.loader)
         elif is_numpy and (spec.origin or "").endswith(".so"):
             spec.loader = NumpyLoader(spec.loader)

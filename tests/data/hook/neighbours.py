@@ -48,7 +48,7 @@ def run(directory, *command):
 
 library = Path(sysconfig.get_path("stdlib"))
 files = [*library.iterdir(), *(library / "lib-dynload").iterdir()]
-standard = {it.name.split(".")[0] for it in files if it.name[0].isalpha()}
+standard = {it.name.split(".")[0] for it in files if not it.name.startswith("__")}
 for kind, pool in POOLS.items():
     for option in [], ["--retry-tasks"]:
         directory = Path(kind + str(len(option)))
