@@ -326,7 +326,7 @@ def report_losses(module: Any, kind: type[ExecutorAdapter]) -> None:
         loss = vars(self).get("_mos_loss")
         if loss and loss.error and not (loss.is_known or loss.has_futures):
             loss.on_raised()
-            raise module.BrokenProcessPool(*loss.error.args)
+            raise loss.watch_uncaught(module.BrokenProcessPool(*loss.error.args))
 
     cls.submit = submit_and_report
     # joblib shuts a broken executor down in order to start another. Its loss is reported at the exit.

@@ -57,6 +57,18 @@ class Loss:
         if thread is not threading.main_thread() or thread.is_alive():
             self.is_known = True
 
+    def watch_uncaught(self, error: Exception) -> Exception:
+        """An exception that ends a thread does not change the exit status."""
+        previous = threading.excepthook
+
+        def excepthook(args: Any) -> None:
+            self.is_known &= args.exc_value is not error
+            previous(args)
+
+        if threading.current_thread() is not threading.main_thread():
+            threading.excepthook = excepthook
+        return error
+
 
 def report() -> int:
     """Returns the exit status that the unknown losses call for."""

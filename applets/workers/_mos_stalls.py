@@ -30,16 +30,18 @@ ancestors: WeakKeyDictionary[Any, tuple[int, ...]] = WeakKeyDictionary()
 
 @functools.lru_cache(None)
 def note_ancestors() -> None:
-    start, running = threading.Thread.start, vars(threading).get("_active", {})
+    # The program may have replaced threading.Thread, even with a function.
+    cls = vars(threading)["_MainThread"].__base__
+    start, running = cls.start, vars(threading).get("_active", {})
 
     @functools.wraps(start)
-    def start_and_note(self: threading.Thread) -> None:
+    def start_and_note(self: threading.Thread) -> object:
         # current_thread() would register a thread that the module does not know.
         if starter := running.get(threading.get_ident()):
             ancestors[self] = lineage(starter)[:MAX_ANCESTORS]
-        start(self)
+        return start(self)
 
-    setattr(threading.Thread, "start", start_and_note)  # noqa: B010
+    cls.start = start_and_note
 
 
 def lineage(thread: Any) -> tuple[int, ...]:

@@ -65,6 +65,28 @@ fn the_hook_neither_imports_nor_hides_the_programs_modules() {
 }
 
 #[test]
+fn the_hooks_imports_leave_the_programs_modules_complete() {
+    run("for case in own_packages dependencies dependencies_with_thread own_dependency; do
+        passes mosrun --workers=2 $python $data/imports.py $case
+    done");
+}
+
+#[test]
+fn the_path_of_the_standard_library_need_not_be_normalized() {
+    run(r#"
+        prefix=$($python -c 'import sys; print(sys.base_prefix)')
+        for home in $prefix/lib/.. $prefix//. $(realpath --relative-to=. $prefix); do
+            passes mosrun --workers=2 env PYTHONHOME=$home $python -X frozen_modules=off $data/imports.py single_os
+        done
+    "#);
+}
+
+#[test]
+fn a_program_may_replace_the_thread_class() {
+    run("on_one_cpu mosrun --workers=12 $python $data/unseen.py replaced_thread_class");
+}
+
+#[test]
 fn the_programs_own_streams_are_unchanged() {
     run("unseen own_streams");
 }
@@ -135,13 +157,21 @@ fn an_executor_reports_a_loss_after_the_last_result() {
 }
 
 #[test]
+fn a_thread_may_catch_the_report_of_a_loss() {
+    run(r#"
+        timeout 120 mosrun --workers=2 -L -h --no-survive $python $data/replaced.py caught_by_thread 2>said &&
+            ! grep -q Traceback said || fail "$(cat said)"
+    "#);
+}
+
+#[test]
 fn a_loss_fails_a_program_that_leaves_its_executor_open() {
     run(r#"
         fails() {
             timeout 120 mosrun --workers=2 -L -h --no-survive $python $data/replaced.py $1 >out 2>said
             [ $? = 1 ] && grep -q 'output may be missing' said || fail "$1: $(cat out said)"
         }
-        for case in unclosed closed_by_exit_handler closed_without_waiting; do
+        for case in unclosed closed_by_exit_handler closed_without_waiting closed_by_thread; do
             fails $case
             [ "$(echo $(cat out unflushed))" = "ok kept" ] || fail "$case: $(cat out unflushed)"
         done

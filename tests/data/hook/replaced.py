@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
 from contextlib import suppress
@@ -287,6 +288,20 @@ def closed_by_exit_handler():
 
 def closed_without_waiting():
     leave_open(partial(ProcessPoolExecutor, 1, SPAWN)).shutdown(wait=False)
+
+
+def in_thread(function):
+    thread = threading.Thread(target=function)
+    thread.start()
+    thread.join()
+
+
+def closed_by_thread():
+    in_thread(leave_open(partial(ProcessPoolExecutor, 1, SPAWN)).shutdown)
+
+
+def caught_by_thread():
+    in_thread(loss_after_last_result)
 
 
 def unclosed_in_child():

@@ -2,6 +2,7 @@
 
 import contextlib
 import fcntl
+import functools
 import io
 import multiprocessing
 import os
@@ -212,6 +213,12 @@ def borrowed_sizes():
                 assert len(set(threads.map(meeting.wait, [60] * size))) == size
             with ThreadPool(size) as threads:
                 assert len(set(threads.map(meeting.wait, [60] * size))) == size
+
+
+def replaced_thread_class():
+    threading.Thread = functools.partial(threading.Thread, daemon=False)
+    with ThreadPoolExecutor() as pool:
+        assert pool.submit(abs, -1).result() == 1
 
 
 def meet(_):
