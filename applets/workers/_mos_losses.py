@@ -6,6 +6,7 @@ import atexit
 import os
 import sys
 import threading
+import weakref
 
 from _mos_warden import hook, tell_user
 
@@ -59,10 +60,11 @@ class Loss:
 
     def watch_uncaught(self, error: Exception) -> Exception:
         """An exception that ends a thread does not change the exit status."""
-        previous = threading.excepthook
+        # The error's traceback would keep the executor alive.
+        previous, raised = threading.excepthook, weakref.ref(error)
 
         def excepthook(args: Any) -> None:
-            self.is_known &= args.exc_value is not error
+            self.is_known &= args.exc_value is not raised()
             previous(args)
 
         if threading.current_thread() is not threading.main_thread():

@@ -66,9 +66,11 @@ fn the_hook_neither_imports_nor_hides_the_programs_modules() {
 
 #[test]
 fn the_hooks_imports_leave_the_programs_modules_complete() {
-    run("for case in own_packages dependencies dependencies_with_thread own_dependency; do
-        passes mosrun --workers=2 $python $data/imports.py $case
-    done");
+    run("
+        for case in own_packages dependencies dependencies_with_thread own_dependency; do
+            passes mosrun --workers=2 $python $data/imports.py $case
+        done
+    ");
 }
 
 #[test]
