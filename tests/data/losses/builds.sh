@@ -35,6 +35,11 @@ printf '0\n0\n' >target; touch -d '2 days ago' target
 printf 'target: input\n\ttool 1<>$@\n' >Makefile
 rebuilds make; says "/target may be incomplete, and may belong to an older database; it has only been dated 1970"
 
+# Nor can one that an earlier recipe has created.
+printf 'target: first\n\ttool >$@ 3<>rows.db 4>>rows\nfirst:\n\techo a | tee rows >rows.db; sleep 0.1; touch $@\n' >Makefile
+rebuilds make; says "/rows may be incomplete, and has been renamed .*; rename it back unless it is a target"
+[ "$(cat rows.db)" = a ] || fail "the database is gone: $(cat said)"
+
 # A journal stays with its database, whether that is older than the build or not.
 echo rows >old.db
 printf 'target:\n\ttool 1<>$@ 3<>old.db 4<>old.db-wal 5<>new.db 6<>new.db-wal\n' >Makefile

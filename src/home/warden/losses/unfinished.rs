@@ -1,8 +1,9 @@
 //! Keeps the next build from using the files that recipes were writing when make or ninja itself was lost.
 //!
 //! Nothing else knows which of them are targets, so none is deleted. They are renamed, because every rule
-//! builds a missing target. The exception is an older file that was being updated in place. It may be a
-//! database, which a rename would corrupt for its other users, so it is only made older than any prerequisite.
+//! builds a missing target. The exception is a file that is older than its recipe, and was being updated in place.
+//! It may be a database, which a rename would corrupt for its other users, so it is only made older than any
+//! prerequisite.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -32,11 +33,18 @@ enum Access {
     InPlace,
 }
 
+/// When the build has started, and the command of a recipe in it.
+#[derive(Clone, Copy)]
+struct Starts {
+    build: SystemTime,
+    recipe: SystemTime,
+}
+
 struct Output {
     /// The device and the inode.
     identity: (u64, u64),
     access: Access,
-    build_start: SystemTime,
+    starts: Starts,
     seen_at: Instant,
 }
 
@@ -44,7 +52,7 @@ fn identity(file: &Metadata) -> (u64, u64) {
     (file.dev(), file.ino())
 }
 
-fn outputs(Pid(pid): Pid, build_start: SystemTime) -> impl Iterator<Item = (PathBuf, Output)> {
+fn outputs(Pid(pid): Pid, starts: Starts) -> impl Iterator<Item = (PathBuf, Output)> {
     let output = move |fd| {
         procfs::writes(pid, fd).ok().filter(|it| *it)?;
         let link = procfs::fd_path(pid, fd);
@@ -61,13 +69,24 @@ fn outputs(Pid(pid): Pid, build_start: SystemTime) -> impl Iterator<Item = (Path
         let output = Output {
             identity: identity(&file),
             access,
-            build_start,
+            starts,
             seen_at: Instant::now(),
         };
         Some((fs::read_link(link).ok()?, output))
     };
     let fds = procfs::descriptors(pid).into_iter().flatten();
     fds.filter_map(output)
+}
+
+/// The first process of the recipe to which `pid` belongs.
+fn oldest_ancestor(mut pid: Pid, members: &[Pid], tool: Pid) -> Pid {
+    while let Ok(parent) = procfs::stat(pid.0).map(|it| Pid(it.ppid))
+        && parent != tool
+        && members.contains(&parent)
+    {
+        pid = parent;
+    }
+    pid
 }
 
 pub(super) struct Unfinished {
@@ -85,8 +104,8 @@ impl Unfinished {
     }
 
     /// The kernel gives only the tick. A file that was created in it, but before the job, is not the build's.
-    fn start_of(&self, tool: Pid) -> SystemTime {
-        let Ok(stat) = procfs::stat(tool.0) else {
+    fn start_of(&self, pid: Pid) -> SystemTime {
+        let Ok(stat) = procfs::stat(pid.0) else {
             return self.warden_start;
         };
         let boot = SystemTime::now() - Duration::from_nanos(process::boottime_ns() as u64);
@@ -97,10 +116,13 @@ impl Unfinished {
     /// Call before a process of `recipes` dies: their `tool` may be the next to be found lost.
     pub(super) fn note(&mut self, tool: Pid, recipes: &Command) {
         self.outputs.retain(|_, it| it.seen_at.elapsed() < RECENT);
-        let start = self.start_of(tool);
-        let own = Vec::from_iter(outputs(tool, start).map(|(_, it)| it.identity));
-        let members = recipes.members().into_iter();
-        let all = members.flat_map(|it| outputs(it, start));
+        let (build, members) = (self.start_of(tool), recipes.members());
+        let outputs_of = |pid| {
+            let recipe = self.start_of(oldest_ancestor(pid, &members, tool));
+            outputs(pid, Starts { build, recipe })
+        };
+        let own = Vec::from_iter(outputs_of(tool).map(|(_, it)| it.identity));
+        let all = Vec::from_iter(members.iter().copied().flat_map(outputs_of)).into_iter();
         let all = all.filter(|(_, it)| !own.contains(&it.identity));
         self.outputs
             .extend(all.map(|(path, it)| ((tool, path), it)));
@@ -129,22 +151,36 @@ impl Unfinished {
 struct Leftover {
     path: PathBuf,
     access: Access,
-    /// It existed before the build. False if the filesystem keeps no time of creation.
-    is_older: bool,
-    /// The build has changed it.
-    is_changed: bool,
+    /// It has existed before its recipe, or the filesystem keeps no time of creation.
+    may_be_older: bool,
+    change: Change,
+}
+
+/// Whether the build has changed a file.
+#[derive(Clone, Copy, PartialEq)]
+enum Change {
+    No,
+    /// Only the time of its last change says that it has not, and a server's clock may be behind.
+    Unlikely,
+    Yes,
 }
 
 impl Leftover {
     fn find((path, output): (PathBuf, Output)) -> Option<Leftover> {
         let file = fs::symlink_metadata(&path).ok()?;
         let changed = Duration::new(file.ctime().try_into().ok()?, file.ctime_nsec() as u32);
-        let is_older = file.created().is_ok_and(|it| it < output.build_start);
+        let Starts { build, recipe } = output.starts;
+        let change = match file.created() {
+            _ if SystemTime::UNIX_EPOCH + changed >= build => Change::Yes,
+            Ok(_) => Change::No,
+            Err(_) if output.access == Access::WriteOnly => Change::Yes,
+            Err(_) => Change::Unlikely,
+        };
         (identity(&file) == output.identity).then(|| Leftover {
             path,
             access: output.access,
-            is_older,
-            is_changed: !is_older || SystemTime::UNIX_EPOCH + changed >= output.build_start,
+            may_be_older: !file.created().is_ok_and(|it| it >= recipe),
+            change,
         })
     }
 
@@ -174,7 +210,8 @@ fn group(files: impl Iterator<Item = Leftover>) -> Vec<Vec<Leftover>> {
 }
 
 fn invalidate(group: &[Leftover], tool: Pid) -> Vec<String> {
-    let keeps_name = |it: &Leftover| !it.is_changed || it.is_older && it.access == Access::InPlace;
+    let keeps_name =
+        |it: &Leftover| it.change != Change::Yes || it.may_be_older && it.access == Access::InPlace;
     let keeps_names = group.iter().any(keeps_name);
     let describe = |(file, new_path): (&Leftover, PathBuf)| {
         let result = if keeps_names {
@@ -182,12 +219,16 @@ fn invalidate(group: &[Leftover], tool: Pid) -> Vec<String> {
         } else if let Err(error) = fs::rename(&file.path, &new_path) {
             backdate(&file.path, &format!("cannot be renamed ({error})"))
         } else {
-            format!("has been renamed to {}", new_path.display())
+            let advice = match file.may_be_older {
+                true => "; rename it back unless it is a target",
+                false => "",
+            };
+            format!("has been renamed to {}{advice}", new_path.display())
         };
         format!("{} may be incomplete, and {result}", file.path.display())
     };
     let files = group.iter().zip(new_paths(group, tool));
-    let files = files.filter(|(it, _)| it.is_changed);
+    let files = files.filter(|(it, _)| it.change != Change::No);
     files.map(describe).collect()
 }
 
