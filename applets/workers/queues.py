@@ -51,6 +51,11 @@ def is_remote():
     return home_until == REMOTE or monotonic() >= home_until and request(())
 
 
+def declare(fds):
+    """Tells the host that the program learns nothing from when this process reads or closes these."""
+    request([pack(f"{len(fds)}i", *fds)])
+
+
 def time_left(deadline):
     return None if deadline is None else max(deadline - monotonic(), 0)
 
@@ -357,22 +362,47 @@ def joblib_methods(original, module):
 def worker(original, module):
     def run(*args, **kwargs):
         global loop
-        # With a limit on its tasks, the fifth argument, a put may be the worker's last step.
-        if not kwargs and hasattr(args[0], "_reader") and not any(args[4:5]):
-            loop = WorkerLoop(args[0]._reader, getattr(args[1], "_writer", None))
+        if not kwargs and hasattr(args[0], "_reader"):
+            ends = [args[0]._reader, getattr(args[0], "_writer", None), getattr(args[1], "_reader", None)]
+            declare([it.fileno() for it in ends if type(it) in connection_types and it and not it.closed])
+            # With a limit on its tasks, the fifth argument, a put may be the worker's last step.
+            if not any(args[4:5]):
+                loop = WorkerLoop(args[0]._reader, getattr(args[1], "_writer", None))
         return original(*args, **kwargs)
 
     return run
 
 
+# In a spawned process, the pipe from which it reads its arguments.
+argument_fds: "list[int]" = []
+
+
+def spawned_main(original, module):
+    def main(fd, *args):
+        argument_fds[:] = [fd]
+        return original(fd, *args)
+
+    return main
+
+
+def spawned_prepare(original, module):
+    def prepare(data):
+        """A worker has reached its node by now, and imports the main module next."""
+        declare(argument_fds)
+        return original(data)
+
+    return prepare
+
+
 # The private names that the known versions of the replaced functions use.
 KNOWN_NAMES = set(
-    """_ExceptionWithTraceback _ForkingPickler _base _buffer _closed _helper_reraises_exception _notempty
-    _poll _reader _recv _recv_bytes _reducers _rlock _sem _send _sendback_result _sentinel _start_thread
-    _thread _wlock _writer""".split()
+    """_ExceptionWithTraceback _ForkingPickler _base _bootstrap _buffer _closed _fixup_main_from_name
+    _fixup_main_from_path _helper_reraises_exception _inheriting _notempty _poll _reader _recv _recv_bytes
+    _reducers _rlock _sem _send _sendback_result _sentinel _start_thread _thread _wlock _writer""".split()
 )
 WRITERS = [("SimpleQueue", "put", simple_put), ("Queue", "_feed", feeder)]
 QUEUES = [("SimpleQueue", "get", simple_get), ("Queue", "get", queue_get), ("Queue", "put", queue_put)]
+SPAWN = [("", "_main", spawned_main), ("", "prepare", spawned_prepare)]
 # For each module: the class, if any, the function, and what wraps it.
 PATCHES = {
     "concurrent.futures.process": [("", "_process_worker", worker)],
@@ -381,8 +411,10 @@ PATCHES = {
     "loky.backend.queues": WRITERS,
     "multiprocess.pool": [("", "worker", worker)],
     "multiprocess.queues": QUEUES + WRITERS,
+    "multiprocess.spawn": SPAWN,
     "multiprocessing.pool": [("", "worker", worker)],
     "multiprocessing.queues": QUEUES + WRITERS,
+    "multiprocessing.spawn": SPAWN,
 }
 connection_types: "set[object]" = set()
 

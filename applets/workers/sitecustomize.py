@@ -44,8 +44,10 @@ QUEUE_MODULES = {
     "loky.backend.queues",
     "multiprocess.pool",
     "multiprocess.queues",
+    "multiprocess.spawn",
     "multiprocessing.pool",
     "multiprocessing.queues",
+    "multiprocessing.spawn",
 }
 ALWAYS_PATCHED = PROCESS_MODULES | QUEUE_MODULES
 words = getattr(sys, "argv", [])

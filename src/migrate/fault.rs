@@ -102,9 +102,6 @@ pub(crate) const GAP_POINT: &str = "recovery.gap";
 /// A later recovery point that could be omitted is about to be stored. A failure makes it too expensive.
 pub(crate) const OMISSIBLE_POINT: &str = "recovery.omissible";
 
-/// A host measures its node's load for the budget of points. After a failure, the node counts as idle.
-pub(crate) const LOAD_POINT: &str = "recovery.load";
-
 /// The deputy has an fd that nothing owns yet: a journal, or the channel of a new thread or child.
 pub(crate) const JOURNAL_POINT: &str = "recovery.journal";
 pub(crate) const CHANNEL_POINT: &str = "recovery.channel";
@@ -207,7 +204,6 @@ pub fn point(name: &'static str) -> io::Result<()> {
                 BATCH_POINT,
                 GAP_POINT,
                 OMISSIBLE_POINT,
-                LOAD_POINT,
                 JOURNAL_POINT,
                 CHANNEL_POINT,
                 INTERRUPT_POINT,

@@ -90,6 +90,8 @@ pub(crate) struct Offered {
     reply: Reply,
     /// What the target reads.
     pub(crate) compressor: Compressor,
+    /// `None` for a target of an early release.
+    pub(crate) features: Option<Features>,
 }
 
 enum Reply {
@@ -133,16 +135,21 @@ pub(crate) fn offer(
     }
     fault::point("source.offer")?;
     write_frame(conn, &opening)?;
-    let (compressor, message) = match receive(conn)? {
-        Incoming::Extension(ToSource::Features(it)) => (Compressor::for_peer(it), receive(conn)?),
-        message => (Compressor::Deflate, message),
+    let (features, message) = match receive(conn)? {
+        Incoming::Extension(ToSource::Features(it)) => (Some(it), receive(conn)?),
+        message => (None, message),
     };
+    let compressor = features.map_or(Compressor::Deflate, Compressor::for_peer);
     let reply = match (message, inherited) {
         (Incoming::Base(verdict), _) => Reply::Accepted(Takes::of(verdict)?),
         (Incoming::Extension(ToSource::Describe), Some(inherited)) => Reply::Pending(inherited),
         _ => return Err(unexpected()),
     };
-    Ok(Offered { reply, compressor })
+    Ok(Offered {
+        reply,
+        compressor,
+        features,
+    })
 }
 
 /// The target's first reply to `offer`.

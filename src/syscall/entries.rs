@@ -29,6 +29,12 @@ pub fn without(entries: &[u8], fds: &Fds) -> Vec<u8> {
         .collect()
 }
 
+/// The name and the inode number of each entry of a getdents64.
+pub(crate) fn names_and_inodes(entries: &[u8]) -> impl Iterator<Item = (&[u8], u64)> {
+    let parts = split(entries).into_iter();
+    parts.map(|entry| (entry_name(entry), super::memory::word64(entry, 0)))
+}
+
 /// Links or plain files, as /proc/PID/fd and /proc/PID/fdinfo have them: directories with numbers are processes.
 fn is_of_proc(entry: &[u8]) -> bool {
     const LINK: u8 = 10;

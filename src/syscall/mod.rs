@@ -25,7 +25,7 @@
 pub(crate) mod addresses;
 mod classify;
 mod descriptors;
-mod entries;
+pub(crate) mod entries;
 pub mod epoll;
 pub mod errno;
 mod exec;

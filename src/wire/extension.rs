@@ -50,6 +50,8 @@ impl Features {
     pub(crate) const BLOCKS: Features = Features(1 << 48);
     /// The warden accepts counts of the software and the direct reads of a host.
     pub(crate) const READS: Features = Features(1 << 53);
+    /// The host replays the task log of a recovered process.
+    pub(crate) const TASK_LOGS: Features = Features(1 << 57);
 
     /// What this build announces.
     pub(crate) const SUPPORTED: Features = Features(
@@ -66,6 +68,7 @@ impl Features {
             | Self::OPEN_FILES.0
             | Self::SOFTWARE.0
             | Self::READS.0
+            | Self::TASK_LOGS.0
             | Self::TRAFFIC.0
             | Self::LOSS_CAUSES.0,
     );

@@ -167,7 +167,7 @@ fn a_late_interruption_does_not_shorten_the_next_write() {
         until_ok at_node $p 2; has_written
         "#;
     // The rest of the warden must run, since the host may first ask it for credit.
-    with_fault("warden.interrupter:wait,recovery.load", text);
+    with_fault("warden.interrupter:wait", text);
 }
 
 #[test]

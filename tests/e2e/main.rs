@@ -77,6 +77,7 @@ mod summary;
 mod survivors;
 mod syscall_edges;
 mod system_time;
+mod task_log;
 mod tools;
 mod tree_state;
 mod trees;

@@ -74,12 +74,6 @@ fn a_syscall_without_a_point_is_intercepted_as_without_protection() {
     playground(2, &script(text));
 }
 
-/// On a busy node, a process could afford all of its points.
-fn with_idle_budget(text: &str) {
-    let options = ["-n", "2", "--no-balance"];
-    with_all(&[("MOS_FAULT", "recovery.load")], &options, &script(text));
-}
-
 /// Both threads wait for input after the burst, so only an interruption can renew the protection.
 #[test]
 fn a_process_is_protected_again_after_a_burst_of_effects() {
@@ -92,7 +86,7 @@ fn a_process_is_protected_again_after_a_burst_of_effects() {
         until_ok test -e done; until_ok has_settled; node_dies; until_ok has_left
         echo line >&7; echo go >&8; exec 7>&-; ends_well
         "#;
-    with_idle_budget(text);
+    playground(2, &script(text));
 }
 
 #[test]
@@ -103,7 +97,7 @@ fn a_renewal_does_not_shorten_a_receive_that_waits_for_all() {
         # Nothing shows that a renewal was due, and has been left out.
         until_ok test -e done; sleep 3; ends_well
         "#;
-    with_idle_budget(text);
+    playground(2, &script(text));
 }
 
 #[test]

@@ -276,8 +276,7 @@ fn workers_protects_a_process_that_has_grown() {
 
 #[test]
 fn workers_gives_up_frequent_points_visibly() {
-    with_fault(
-        "recovery.load",
+    script(
         r#"
         # On a busy machine, pauses can split the effects on files into bursts, which it survives.
         mosrun --workers -L -h --summary perl -e 'pipe R, W; mkdir "ready";

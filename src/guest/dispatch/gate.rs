@@ -32,6 +32,12 @@ impl Guest {
         index: ThreadIndex,
         call: &Syscall,
     ) -> io::Result<Option<Action>> {
+        if is_queue_call(call.nr, &call.args)
+            && let Some(protection) = &mut self.protection
+            && protection.on_queue_call(&self.task.current(index), call)
+        {
+            self.take_point(index, Purpose::default().with(Priority::Preferred))?;
+        }
         if let Some(protection) = &mut self.protection
             && let Some(result) = protection.watch_syscall(&mut self.task.current(index), call)?
         {
@@ -52,13 +58,13 @@ impl Guest {
             abi::SYS_SIGALTSTACK => current.track_altstack(call)?,
             _ => {}
         }
+        let mut usage = Use::None;
         let need = if current.is_provisional() {
             recovery::classify_in_child(current, call, protection.mode())?
         } else if current.has_journal() {
-            let usage = match is_queue_call(call.nr, &call.args) {
-                true => Use::None,
-                false => shm::classify(current, call),
-            };
+            if !is_queue_call(call.nr, &call.args) {
+                usage = shm::classify(current, call);
+            }
             protection.classify(current, call, usage, &self.mm)?
         } else if call.nr == abi::SYS_EXIT && current.tid() == current.pid() {
             // A renewal must ask for a new journal: home may need the main thread for a recovery.
@@ -84,9 +90,14 @@ impl Guest {
             Need::Log => protection.on_effect(call),
             Need::Home(why) => return self.go_home_or_commit(index, call, why),
             Need::Commit(why) => rollback::commit(current, Some(why))?,
+            Need::Exit if current.is_replaying() => {}
             Need::Exit => rollback::commit_with_next_request(current),
         }
-        self.task.current(index).collect_signals().map(|()| None)
+        let current = &mut self.task.current(index);
+        if let Some(protection) = &mut self.protection {
+            protection.after_gate(current, call, usage, &need)?;
+        }
+        current.collect_signals().map(|()| None)
     }
 
     /// Takes a point that cannot wait, or renews the protection.
@@ -146,7 +157,7 @@ impl Guest {
         forward: &mut Forward,
     ) -> io::Result<Option<Action>> {
         if forward.step == Portion::Only {
-            self.end_gap_for_writes(index, call)?;
+            self.prepare_deferred_writes(index, call)?;
         }
         let current = &mut self.task.current(index);
         let Some(protection) = self.protection.as_mut().filter(|_| current.has_journal()) else {
@@ -156,6 +167,34 @@ impl Guest {
         if !protection.logs(current, call) {
             return Ok(None);
         }
+        if current.is_replaying() {
+            return self.replay_request(index, call, forward).map(Some);
+        }
+        if protection.prefers_point(current, call, forward)?
+            && self.log_request(index, forward, Priority::Replaceable)?
+        {
+            return Ok(None);
+        }
+        let current = &mut self.task.current(index);
+        let Some(protection) = self.protection.as_mut().filter(|_| current.has_journal()) else {
+            return Ok(None);
+        };
+        if protection.record(current, call, forward)? {
+            return Ok(None);
+        }
+        protection.before_unlogged_effect(current, call)?;
+        self.before_final_request(index, call, forward)
+    }
+
+    /// The same for a request that the task log cannot hold.
+    fn before_final_request(
+        &mut self,
+        index: ThreadIndex,
+        call: &Syscall,
+        forward: &mut Forward,
+    ) -> io::Result<Option<Action>> {
+        let current = &mut self.task.current(index);
+        let protection = self.protection.as_mut().expect("it has a journal");
         let (is_first, is_last) = match forward.step {
             Portion::Only => (true, true),
             Portion::Piece { done, more, .. } => (done == 0, !more),
@@ -185,11 +224,10 @@ impl Guest {
             .map(|_| None)
     }
 
-    /// Some files get deferred writes only outside a gap.
-    fn end_gap_for_writes(&mut self, index: ThreadIndex, call: &Syscall) -> io::Result<()> {
-        if (self.protection.as_ref()).is_some_and(|it| it.is_in_gap())
-            && self.fs.wants_point(&self.task, call)
-        {
+    /// Some files get deferred writes only outside a gap, and while a recovery need not reproduce results.
+    fn prepare_deferred_writes(&mut self, index: ThreadIndex, call: &Syscall) -> io::Result<()> {
+        let is_in_gap = (self.protection.as_ref()).is_some_and(|it| it.is_in_gap());
+        if (is_in_gap || self.task.has_logged_results()) && self.fs.wants_point(&self.task, call) {
             self.take_point(index, Purpose::default().with(Priority::Preferred))?;
         }
         Ok(())
@@ -268,6 +306,8 @@ impl Guest {
             } else {
                 protection.on_unprotected_effect();
             }
+        } else {
+            protection.before_load(current)?;
         }
         Ok(if self.task.has_journal() {
             logging

@@ -99,6 +99,7 @@ impl Guest {
 
     fn may_advance(&self) -> bool {
         self.may_pause()
+            && !self.task.is_replaying()
             && self.task.migration().is_idle()
             && !self.mm.is_in_post_copy()
             && !self.fastpath.is_active()
@@ -110,6 +111,9 @@ impl Guest {
         let Some(protection) = &mut self.protection else {
             return Ok(());
         };
+        if self.task.is_replaying() {
+            return protection.check_replay(&mut self.task);
+        }
         protection.observe(&self.task, &self.cpu);
         let Some(index) = self.task.idle_thread().filter(|_| may_pause) else {
             return self.advance_while_blocked();
@@ -139,7 +143,7 @@ impl Guest {
 
     /// Takes the next step towards a renewal or a periodic point, if one is due.
     pub(super) fn advance_protection(&mut self, index: ThreadIndex) -> io::Result<()> {
-        if !self.is_protection_due() {
+        if !self.is_protection_due() || self.task.is_replaying() {
             return Ok(());
         }
         let may_advance = self.may_advance();
@@ -179,7 +183,7 @@ impl Guest {
         }
     }
 
-    /// An unprotected process may wait for its next task for hours.
+    /// A process that is unprotected, or has a task log, may wait for its next task for hours.
     fn advance_while_blocked(&mut self) -> io::Result<()> {
         if !self.is_protection_due() {
             return Ok(());
@@ -188,17 +192,21 @@ impl Guest {
             it.forwarded()
                 .is_some_and(|it| it.sent_at.elapsed() > LONG_WAIT)
         };
-        let waiting = (self.task).find_thread(|it| recovery::waits_for_input(it) && is_long(it));
-        let may_renew = self.may_advance();
+        let is_waiting = match self.task.has_journal() {
+            true => recovery::is_recorded,
+            false => recovery::waits_for_input,
+        };
+        let waiting = (self.task).find_thread(|it| is_waiting(it) && is_long(it));
+        let may_renew =
+            self.may_advance() && (self.task.has_journal() || recovery::is_renewable(&self.task));
         let protection = self.protection.as_mut().expect("it has a deadline");
-        let Some(index) = waiting.filter(|_| may_renew && recovery::is_renewable(&self.task))
-        else {
+        let Some(index) = waiting.filter(|_| may_renew) else {
             protection.postpone();
             protection.postpone_interruption(false);
             return Ok(());
         };
-        protection.on_blocked();
-        self.restart_waits()?;
+        protection.on_blocked(&self.task);
+        self.restart(is_waiting)?;
         let end = Instant::now() + MAX_DELAY;
         while self.task.current(index).thread().has_idle_deputy()
             && self.is_protection_due()
@@ -278,6 +286,17 @@ impl Guest {
         if let Some(protection) = &mut self.protection {
             protection.save_home_copy(&mut self.task.current(index), &mut self.mm)?;
         }
+        if (self.protection.as_ref()).is_some_and(|it| it.has_open_task_log(&self.task)) {
+            if self.take_point(index, Purpose::default().with(Priority::Preferred))? {
+                return Ok(());
+            }
+            let current = &mut self.task.current(index);
+            if let Some(protection) = self.protection.as_mut().filter(|_| current.has_point())
+                && protection.complete_last_point(current, &self.mm)?
+            {
+                return Ok(());
+            }
+        }
         self.take_point(index, Purpose::default()).map(drop)
     }
 
@@ -294,6 +313,12 @@ impl Guest {
         index: ThreadIndex,
         purpose: Purpose,
     ) -> io::Result<bool> {
+        if self.task.is_replaying() && purpose.priority == Priority::Required {
+            let current = &mut self.task.current(index);
+            return Err(rollback::abandon_replay(current, rollback::REPLAY_FAILED));
+        } else if self.task.is_replaying() {
+            return Ok(false);
+        }
         // A point would reset the dirty bits that pre-copy needs.
         if self.task.has_journal() && self.task.migration().uses_dirty_bits() {
             if purpose.priority == Priority::Required {
@@ -306,6 +331,17 @@ impl Guest {
         if self.task.has_journal() && !lifecycle::await_vforks(&mut self.task)? {
             let why = Some("a child of vfork is slow to call exec");
             rollback::commit_before_request(&mut self.task.current(index), why)?;
+        }
+        // The reply to another thread's request must not join the log after the point has emptied that.
+        if self.task.has_journal() {
+            self.restart(recovery::is_recorded)?;
+        }
+        if self.task.has_journal() && self.task.find_thread(recovery::is_recorded).is_some() {
+            if purpose.priority == Priority::Required {
+                let why = Some("one of its threads cannot be interrupted");
+                rollback::commit_before_request(&mut self.task.current(index), why)?;
+            }
+            return Ok(false);
         }
         while let Some(other) = self.unsettled_thread() {
             self.read_channel(other)?;

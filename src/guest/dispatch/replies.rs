@@ -2,15 +2,18 @@
 
 use std::io;
 use std::ops::ControlFlow;
+use std::time::Instant;
 
 use crate::guest::control::copies;
 use crate::guest::host::Syscall;
-use crate::guest::task::{Action, Ending, ExecBy, Forwarded, Phase, ThreadIndex, may_kill};
+use crate::guest::task::{
+    Action, Ending, ExecBy, Forwarded, Phase, Progress, ThreadIndex, may_kill,
+};
 use crate::guest::{Guest, forward, lifecycle, rollback};
 use crate::migrate::deputy::StubFrame;
 use crate::sys::errno::is_cut;
 use crate::sys::ids::Fd;
-use crate::syscall::Change;
+use crate::syscall::{Change, Forward};
 
 impl Guest {
     pub(super) fn read_channel(&mut self, index: ThreadIndex) -> io::Result<()> {
@@ -36,6 +39,9 @@ impl Guest {
                     ));
                 };
                 let call = sent.call;
+                if let Some(protection) = &mut self.protection {
+                    protection.on_reply(&sent, out.len());
+                }
                 let action = self.on_reply(index, *sent, value, out)?;
                 self.apply(index, &call, action)
             }
@@ -51,6 +57,37 @@ impl Guest {
                     Ok(())
                 }
             },
+        }
+    }
+
+    /// Answers a request from the task log instead of sending it.
+    pub(super) fn replay_request(
+        &mut self,
+        index: ThreadIndex,
+        call: &Syscall,
+        forward: &Forward,
+    ) -> io::Result<Action> {
+        let current = &mut self.task.current(index);
+        let protection = self.protection.as_mut().expect("it has a log");
+        let reply = protection.replay(current, call, forward)?;
+        self.fs.before_forward(current, call);
+        let sent = Forwarded {
+            call: *call,
+            forward: forward.clone(),
+            progress: Progress::default(),
+            sent_at: Instant::now(),
+            was_stopped: false,
+        };
+        self.on_reply(index, sent, reply.value, reply.output)
+    }
+
+    /// Call after each action. A host on the home node was needed only for the replay.
+    pub(super) fn finish_replay(&mut self) -> io::Result<()> {
+        let task = &mut self.task;
+        let is_finished = (self.protection.as_mut()).is_some_and(|it| it.finish_replay(task));
+        match is_finished && task.host().node() == task.home().node {
+            true => task.try_return("has repeated its tasks"),
+            false => Ok(()),
         }
     }
 

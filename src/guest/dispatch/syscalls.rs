@@ -8,13 +8,13 @@ use crate::guest::fastpath::IoOutcome;
 use crate::guest::host::{Syscall, filter};
 use crate::guest::ipc::Revealed;
 use crate::guest::shm::{self, Use};
-use crate::guest::task::{Action, Current, Progress, Server, ThreadIndex};
+use crate::guest::task::{Action, Current, Progress, Server, ThreadIndex, ignore_disconnect};
 use crate::guest::{Guest, forward, fs, rollback, signal};
 use crate::sys::abi::{self, EINTR, EINVAL};
 use crate::sys::ids::Fd;
 use crate::sys::optional;
 use crate::sys::seccomp::Response;
-use crate::syscall::queue::{QueueCall, is_queue_call};
+use crate::syscall::queue::{QueueCall, has_transfers, is_queue_call};
 use crate::syscall::{HostCall, Plan};
 
 /// Returns a subsystem's action, unless it has passed.
@@ -176,8 +176,7 @@ impl Guest {
     fn route_queue(&mut self, index: ThreadIndex, call: &Syscall) -> io::Result<Action> {
         let current = &mut self.task.current(index);
         let queue = match QueueCall::parse(&call.args, &current.memory()) {
-            // An empty one asks whether the process is remote.
-            _ if call.args[2] == 0 => return Ok(Action::Reply(0)),
+            _ if !has_transfers(&call.args) => return Ok(Action::Reply(0)),
             None => return Ok(Action::error(abi::EBADF)),
             Some(queue) => queue,
         };
@@ -274,6 +273,11 @@ impl Guest {
         action: Action,
     ) -> io::Result<()> {
         let mut current = self.task.current(index);
+        if let Action::Reply(result) | Action::ReplyCheckingFds(result) = action
+            && let Some(protection) = &mut self.protection
+        {
+            ignore_disconnect(protection.before_result(&mut current, call, result))?;
+        }
         match action {
             Action::Reply(result) => current.reply(call, result)?,
             Action::ReplyCheckingFds(result) => current.reply_checking_fds(call, result)?,
@@ -292,10 +296,11 @@ impl Guest {
             }
             Action::Pending => {}
         }
-        match current.has_ended() {
-            true => Ok(()),
-            false => current.collect_signals(),
+        if self.task.has_ended() {
+            return Ok(());
         }
+        self.finish_replay()?;
+        self.task.current(index).collect_signals()
     }
 
     fn execute(

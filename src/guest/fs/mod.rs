@@ -34,6 +34,7 @@ use crate::sys::abi;
 use crate::sys::filesystems::PROCFS;
 use crate::sys::ids::Fd;
 use crate::sys::mem::word64;
+use crate::sys::stub::stage::journal::RECORDED;
 use crate::syscall::{self, Change, Forward, GuestMemory};
 
 pub use close_range::close_range;
@@ -198,7 +199,10 @@ impl Files {
         call: &Syscall,
         forward: &mut Forward,
     ) -> io::Result<Option<i64>> {
-        let result = (self.outputs).on_request(current, &mut self.open, call, forward)?;
+        let result = match forward.request.flags & RECORDED {
+            0 => (self.outputs).on_request(current, &mut self.open, call, forward)?,
+            _ => None,
+        };
         if result.is_none() {
             self.before_forward(current, call);
         }

@@ -131,6 +131,8 @@ impl HiddenLimits {
         let file = current.fds().get(fd);
         if !file.has_hidden_limits {
             return Ok(true);
+        } else if current.has_logged_results() {
+            return Ok(false);
         }
         let volume = file.btrfs_volume;
         if flags & COUNTED != 0 && !self.answers.get(&volume).is_some_and(Answer::is_valid) {

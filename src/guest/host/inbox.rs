@@ -31,6 +31,7 @@ struct Queue {
     /// The home pids of vfork children that have released the guest's memory.
     vfork_done: Vec<Pid>,
     has_vfork_failed: bool,
+    has_vfork_exited: bool,
 }
 
 impl Inbox {
@@ -143,6 +144,15 @@ impl Inbox {
 
     pub(crate) fn has_vfork_failed(&self) -> bool {
         lock(&self.queue).has_vfork_failed
+    }
+
+    /// A child of `vfork` has exited instead of calling exec, so its writes to the common memory may matter.
+    pub(crate) fn set_vfork_exited(&self, has_exited: bool) {
+        lock(&self.queue).has_vfork_exited = has_exited;
+    }
+
+    pub(crate) fn has_vfork_exited(&self) -> bool {
+        lock(&self.queue).has_vfork_exited
     }
 
     pub fn take_vfork_done(&self) -> Vec<Pid> {

@@ -29,6 +29,7 @@ impl Guest {
             current.deputy().end_thread(call.args[0])?;
             return Ok(Action::Pending);
         }
+        current.end_vfork_without_exec();
         let had_leases = self.mm.release_on_exit(current)?;
         if !self.cpu.leave_with_parent(current) {
             self.cpu.report_children(current)?;

@@ -5,7 +5,6 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use crate::config;
-use crate::guest::Guest;
 use crate::guest::control::MigrationRequest;
 use crate::guest::control::copies;
 use crate::guest::control::keepalive::with_keepalive;
@@ -14,8 +13,9 @@ use crate::guest::lifecycle::pre_copy::{
     Outbound, home_may_freeze, should_pre_copy, start_pre_copy,
 };
 use crate::guest::mm::program_vmas;
-use crate::guest::recovery::Purpose;
+use crate::guest::recovery::{Protection, Purpose};
 use crate::guest::task::{Ending, Task, Thread, ThreadIndex, ignore_disconnect};
+use crate::guest::{Guest, rollback};
 use crate::image::format::ranges::Range;
 use crate::image::{Meta, Moment};
 use crate::migrate::deputy::Meanwhile;
@@ -55,7 +55,12 @@ impl Guest {
         }
         let awaits_peer =
             !request.is_forced && self.ipc.mailboxes().delays_migration_until().is_some();
-        if is_next || self.mm.is_in_post_copy() || awaits_peer || !task.try_unpatch()? {
+        if is_next
+            || self.mm.is_in_post_copy()
+            || awaits_peer
+            || task.is_replaying()
+            || !task.try_unpatch()?
+        {
             task.migration_mut().postpone(request);
         } else if !(request.may_pre_copy()
             && has_dirty_bits
@@ -79,8 +84,17 @@ impl Guest {
     pub(in crate::guest) fn leave_if_ready(&mut self) -> io::Result<()> {
         while let Some(request) = self.task.ready_to_leave() {
             self.mm.wait_for_post_copy();
-            if self.task.is_return_home(request.to) {
-                // The return overwrites pages at home on which an older point depends.
+            if self.task.is_replaying() && !request.is_forced {
+                self.stay(&request, Refusal::passing("it is repeating its tasks"))?;
+                continue;
+            } else if self.task.is_replaying() {
+                let why = "it must return home before it has repeated its tasks";
+                return Err(rollback::abandon_replay(&mut self.task.first(), why));
+            }
+            // A return overwrites pages at home on which an older point depends.
+            if self.task.is_return_home(request.to)
+                || (self.protection.as_ref()).is_some_and(Protection::has_new_private_fds)
+            {
                 self.take_point(ThreadIndex::FIRST, Purpose::default())?;
             }
             match self.send_with_retries(&request)? {

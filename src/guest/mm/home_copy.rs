@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::guest::mm::Memory;
 use crate::guest::task::{Current, Task};
 use crate::image::Program;
-use crate::image::format::ranges::{Range, minus, sorted};
+use crate::image::format::ranges::{Range, common, minus, sorted};
 use crate::image::transfer::copier::is_anonymous;
 use crate::sys::abi;
 use crate::sys::pagemap::PAGE;
@@ -57,6 +57,11 @@ impl Memory {
     /// Whether the copy is to be discarded, and recovery points may still depend on it.
     pub(crate) fn is_about_to_discard(&self, task: &Task) -> bool {
         self.home_copy.at.is_some() && (!self.home_copy.is_forgotten || task.needs_home_copy())
+    }
+
+    /// The pages that are to be discarded, and that the last recovery point needs.
+    pub(crate) fn needed_home_copy(&self, task: &Task) -> Vec<Range> {
+        common(&discardable(task.program()), task.needed_at_home())
     }
 
     /// Discards all of it while the guest is stopped.

@@ -68,6 +68,7 @@ pub fn free_range(current: &Current, len: u64) -> io::Result<Option<std::ops::Ra
     let window = filter::shm_window(current.stub());
     let vmas = areas::areas(current.tid().0)?;
     let used = ranges::sorted(vmas.iter().map(|vma| (vma.start, vma.end)).collect());
+    let used = ranges::union(&used, current.needed_at_home());
     let gaps = ranges::minus(&[(window.start, window.end)], &used);
     Ok(gaps.into_iter().find_map(|(start, end)| {
         let start = start.next_multiple_of(if len < HUGE_PAGE { PAGE } else { HUGE_PAGE });

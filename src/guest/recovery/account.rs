@@ -3,18 +3,17 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use super::activity::ActivityMeter;
 use super::budget::{Budget, Work};
 use super::link::{self, Sample};
 use crate::guest::task::Current;
-use crate::image::store::journal::Cost;
-use crate::migrate::fault;
+use crate::image::store::journal::{Cost, Mode};
+use crate::sys::process;
 use crate::sys::run_times::RunTimes;
-use crate::sys::{process, tracked};
 use crate::wire::warden;
 
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-/// The load of a node is measured only when something was slow or for a loan, and at most this often. For home, that
-/// takes a request.
+/// Home's load is measured only when a request was slow, and at most this often.
 const LOAD_INTERVAL: Duration = Duration::from_secs(1);
 const LOAD_ROUND_TRIPS: u32 = 200;
 
@@ -26,6 +25,8 @@ pub enum Priority {
     Required,
     /// Without it, a recovery may have to be refused.
     Preferred,
+    /// Without it, the task log grows. It leaves the process and the job a reserve for other points.
+    Replaceable,
     /// It only shortens a recovery, so no time is borrowed for it.
     Optional,
     /// The process runs meanwhile. It leaves the job a reserve for points.
@@ -34,15 +35,14 @@ pub enum Priority {
 
 pub struct Account {
     pub budget: Budget,
+    pub activity: ActivityMeter,
     priority: Priority,
-    /// The thread's CPU time, the deputy's request count and the time at [`Account::begin`], and `bytes` then.
-    mark: (i64, u64, Instant),
-    earlier_bytes: u64,
-    /// When background work may ask a job that was short again, and the pause until then.
+    /// The totals at [`Account::begin`].
+    mark: Work,
+    /// When work that can wait may ask a job that was short again, and the pause until then.
     ask_at: Instant,
     pause: Duration,
-    /// When the loads of this node and of home may be measured again.
-    measure_at: Instant,
+    /// When home's load may be measured again.
     measure_home_at: Instant,
     home_delay: Duration,
     /// Since [`Account::begin`].
@@ -55,12 +55,11 @@ impl Account {
     pub fn new(budget: Budget) -> Account {
         Account {
             budget,
+            activity: ActivityMeter::new(),
             priority: Priority::default(),
-            mark: (0, 0, Instant::now()),
-            earlier_bytes: 0,
+            mark: Work::default(),
             ask_at: Instant::now(),
             pause: Duration::ZERO,
-            measure_at: Instant::now(),
             measure_home_at: Instant::now(),
             home_delay: Duration::ZERO,
             spent: Cost::ZERO,
@@ -68,9 +67,25 @@ impl Account {
         }
     }
 
+    /// The credit and the CPU clock outlast an exec.
+    pub fn on_exec(&self) -> Account {
+        Account {
+            activity: self.activity.clone(),
+            ..Account::new(self.budget.clone())
+        }
+    }
+
+    fn totals(&self, current: &mut Current) -> Work {
+        Work {
+            cpu: Duration::from_nanos(process::thread_ns() as u64),
+            requests: current.deputy().requests,
+            bytes: self.bytes,
+        }
+    }
+
     /// Starts a piece of work, which uses only the current thread's deputy.
     pub fn begin(&mut self, current: &mut Current, priority: Priority) {
-        (self.mark, self.earlier_bytes) = (mark(current), self.bytes);
+        self.mark = self.totals(current);
         (self.priority, self.spent) = (priority, Cost::ZERO);
     }
 
@@ -80,31 +95,16 @@ impl Account {
 
     /// Charges the work so far. Returns its cost since [`Account::begin`].
     pub fn settle(&mut self, current: &mut Current) -> Cost {
-        // The work is rated as a whole, so that its quick steps make up for a delayed one.
-        let (before, now) = (self.mark, mark(current));
+        let (before, now) = (self.mark, self.totals(current));
         let work = Work {
-            cpu: Duration::from_nanos((now.0 - before.0) as u64),
-            requests: now.1 - before.1,
-            elapsed: now.2 - before.2,
-            bytes: self.bytes - self.earlier_bytes,
+            cpu: now.cpu - before.cpu,
+            requests: now.requests - before.requests,
+            bytes: now.bytes - before.bytes,
         };
-        if self.is_paused() && self.budget.needs_run_times(work) {
-            self.measure_load(current);
-        }
         let cost = self.budget.cost_of(work, self.is_paused());
         self.budget.charge(Instant::now(), cost - self.spent);
         self.spent = cost;
         cost
-    }
-
-    fn measure_load(&mut self, current: &Current) {
-        let now = Instant::now();
-        if self.measure_at <= now && fault::point(fault::LOAD_POINT).is_ok() {
-            let cpu_ns = tracked::cpu_ns(current.pid()).unwrap_or(0);
-            if (self.budget).on_run_times(RunTimes::of_process(current.pid().0, cpu_ns)) {
-                self.measure_at = now + LOAD_INTERVAL;
-            }
-        }
     }
 
     /// Times a request that sends `bytes` to the journal.
@@ -138,12 +138,18 @@ impl Account {
     /// Whether the work may go on at this further cost.
     pub fn affords(&mut self, current: &mut Current, need: Cost) -> io::Result<bool> {
         self.settle(current);
+        if self.budget.mode() == Mode::Implied {
+            let is_short =
+                (self.budget.shortfall(Instant::now(), need)).is_some_and(|it| it.time > 0.0);
+            self.budget
+                .on_activity(self.activity.take(current, is_short)?);
+        }
         let Some(shortfall) = self.budget.shortfall(Instant::now(), need) else {
             return Ok(true);
         };
         let may_borrow = match self.priority {
             Priority::Optional => shortfall.time == 0.0,
-            Priority::Background => self.ask_at <= Instant::now(),
+            Priority::Background | Priority::Replaceable => self.ask_at <= Instant::now(),
             Priority::Required | Priority::Preferred => true,
         };
         if let Some(loan) = self.budget.loan_for(shortfall).filter(|_| may_borrow) {
@@ -162,9 +168,8 @@ impl Account {
     }
 
     fn borrow(&mut self, current: &mut Current, loan: Cost) -> io::Result<()> {
-        let leaves_reserve = self.priority == Priority::Background;
-        self.measure_load(current);
-        let (loan, start) = (self.budget.job_cost(loan), Instant::now());
+        let leaves_reserve = matches!(self.priority, Priority::Background | Priority::Replaceable);
+        let start = Instant::now();
         let reply = current
             .deputy()
             .call_warden(warden::TakeBudget(loan, leaves_reserve))?;
@@ -180,12 +185,4 @@ impl Account {
         self.ask_at = Instant::now() + self.pause;
         Ok(())
     }
-}
-
-fn mark(current: &mut Current) -> (i64, u64, Instant) {
-    (
-        process::thread_ns(),
-        current.deputy().requests,
-        Instant::now(),
-    )
 }

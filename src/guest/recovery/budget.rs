@@ -1,14 +1,13 @@
 //! What a process may spend on recovery points. No I/O.
 //!
-//! Under `--workers`, a process earns little by itself and borrows the rest from its job, whose
-//! warden also accounts for the link. Costs are computed from CPU time, requests and bytes, so that a
-//! busy CPU does not make points look expensive. A process counts elapsed time, and its job CPU time.
+//! Under `--workers`, a process earns a tenth of its CPU time, and a small allowance by waiting. Its job
+//! lends it what other processes have left unspent, and a share of the link. Costs are computed from CPU
+//! time, requests and bytes, so that a busy CPU does not make points look expensive.
 
 use std::time::{Duration, Instant};
 
 use super::link::{Link, Sample};
 use crate::image::store::journal::{Cost, Mode};
-use crate::sys::run_times::RunTimes;
 
 /// Requested protection may save all memory this often in a row, however long that takes.
 const DEBT_FACTOR: f64 = 4.0;
@@ -18,17 +17,18 @@ const MIN_ADVANCE: Cost = Cost::new(0.01, 0.005);
 const TASK_CREDIT: Cost = Cost::new(20.0, 4.0);
 /// Ending or renewing the protection takes about this many requests.
 const SWITCH_REQUESTS: f64 = 12.0;
-/// Under `--workers`, a process may lose this share of its time. It earns a part of that as time passes,
-/// and the rest for its job by computing.
-const IMPLIED_SHARE: f64 = 0.1;
-const OWN_SHARE: f64 = 0.02;
-/// The share of a CPU that a process gets is measured over at least this much runnable time.
-const MIN_RUNNABLE_NS: u64 = 20_000_000;
-const MIN_CPU_SHARE: f64 = 0.1;
-/// A pause counts with this part of its real length if that is more, but only up to this multiple of its
-/// computed cost: the process may have been stopped.
-const TOLERATED_DELAY: f64 = 3.0;
-const MAX_DELAY_FACTOR: f64 = 10.0;
+/// Under `--workers`, a process may spend this share of its CPU time, and save up this many seconds.
+const CPU_SHARE: f64 = 0.1;
+pub const MAX_CREDIT: f64 = 30.0;
+/// This share of a wait refills its allowance, which exceeds its reserve by some points or seconds.
+const WAIT_SHARE: f64 = 0.02;
+const ALLOWANCE_POINTS: f64 = 2.0;
+const MIN_ALLOWANCE: f64 = 0.04;
+/// The job's credit is limited too, so it cannot be charged for a long past.
+const MAX_UNDECLARED: f64 = 2.0;
+/// With `--survive`, a process earns this share of the elapsed time, and can save up this many seconds.
+const REQUESTED_SHARE: f64 = 0.5;
+const MAX_REQUESTED_CREDIT: f64 = 120.0;
 /// Seconds of CPU time to compare a byte, and to encode and compress a new one.
 const COMPARE_TIME: f64 = 0.5e-9;
 const ENCODE_TIME: f64 = 5e-9;
@@ -54,7 +54,18 @@ pub struct Work {
     pub cpu: Duration,
     pub requests: u64,
     pub bytes: u64,
-    pub elapsed: Duration,
+}
+
+/// How a process has spent its time.
+#[derive(Clone, Copy, Default)]
+pub struct Activity {
+    pub cpu: Duration,
+    /// The CPU time of the children that it has waited for.
+    pub children: Duration,
+    /// In requests to a pool's queues. The more workers compete for home, the longer these take.
+    pub queued: Duration,
+    /// In any other wait, except for a CPU.
+    pub waited: Duration,
 }
 
 #[derive(Clone)]
@@ -68,9 +79,8 @@ pub struct Budget {
     borrowed: Cost,
     has_task_credit: bool,
     link: Link,
-    /// The part of its runnable time in which the process has run, and the counters at the end of that.
-    cpu_share: f64,
-    run_times: RunTimes,
+    /// Seconds that it has earned by computing, and that the job's credit includes too.
+    undeclared: f64,
     /// The time of the longest point, and of a usual one with little new memory.
     longest: f64,
     usual: Option<f64>,
@@ -87,8 +97,7 @@ impl Budget {
             borrowed: Cost::ZERO,
             has_task_credit: false,
             link: Link::default(),
-            cpu_share: 1.0,
-            run_times: RunTimes::default(),
+            undeclared: 0.0,
             longest: 0.0,
             usual: None,
         }
@@ -99,24 +108,22 @@ impl Budget {
         Budget {
             has_job: self.has_job,
             link: self.link,
-            cpu_share: self.cpu_share,
             ..Budget::new(self.mode, now)
         }
     }
 
-    /// Forgets all spending since `earlier`, but keeps what has been learnt about the link and the load.
+    /// Forgets all spending since `earlier`, but keeps what has been learnt about the link.
     pub fn refund(&mut self, earlier: Budget) {
         *self = Budget {
             link: self.link,
-            cpu_share: self.cpu_share,
-            run_times: self.run_times,
             ..earlier
         };
     }
 
-    /// A process that has a point from its migration may spend what it would cost to give that up.
+    /// A process that has a point from its migration may spend what it would cost to give that up, and
+    /// the points that end an operation on a queue.
     pub fn on_arrival(&mut self) {
-        self.credit.time += self.switch_cost().time;
+        self.credit.time += self.reserve(1).time;
     }
 
     /// A task that has run at home cannot be repeated, since no host has seen its effects. It gets
@@ -138,8 +145,8 @@ impl Budget {
     /// The share of its time that a process can spend on points in the long run.
     pub fn share(&self) -> f64 {
         match self.mode {
-            Mode::Requested => 0.5,
-            Mode::Implied => IMPLIED_SHARE,
+            Mode::Requested => REQUESTED_SHARE,
+            Mode::Implied => CPU_SHARE,
         }
     }
 
@@ -147,15 +154,32 @@ impl Budget {
         self.mode == Mode::Implied && self.has_job != Some(false)
     }
 
-    /// A long quiet phase must not pay for a long wasteful one.
+    /// Adds to the credit, up to `max` seconds: a long quiet phase must not pay for a long wasteful one.
+    fn add_credit(&mut self, seconds: f64, max: f64) {
+        self.credit.time = (self.credit.time + seconds).min(max).max(self.credit.time);
+    }
+
     fn earn(&mut self, now: Instant) {
-        let (rate, max) = match self.mode {
-            Mode::Requested => (self.share(), 120.0),
-            Mode::Implied if self.borrows() => (OWN_SHARE, 0.5),
-            Mode::Implied => (self.share(), 10.0),
-        };
-        let earned = self.credit.time + rate * (now - self.since).as_secs_f64();
-        (self.credit.time, self.since) = (earned.min(max).max(self.credit.time), now);
+        let elapsed = now - std::mem::replace(&mut self.since, now);
+        if self.mode == Mode::Requested {
+            self.add_credit(
+                REQUESTED_SHARE * elapsed.as_secs_f64(),
+                MAX_REQUESTED_CREDIT,
+            );
+        }
+    }
+
+    /// Under `--workers`, this is a process's only income. Waiting for tasks refills only the reserve, so
+    /// that it buys no point that the task log could replace.
+    pub fn on_activity(&mut self, activity: Activity) {
+        let reserve = self.reserve(1).time;
+        let allowance = reserve + MIN_ALLOWANCE.max(ALLOWANCE_POINTS * self.usual_time());
+        self.add_credit(WAIT_SHARE * activity.queued.as_secs_f64(), reserve);
+        self.add_credit(WAIT_SHARE * activity.waited.as_secs_f64(), allowance);
+        let computed = activity.cpu + activity.children;
+        self.add_credit(CPU_SHARE * computed.as_secs_f64(), MAX_CREDIT);
+        self.undeclared =
+            MAX_UNDECLARED.min(self.undeclared + CPU_SHARE * activity.cpu.as_secs_f64());
     }
 
     /// What is missing to pay for `need`, if anything.
@@ -169,11 +193,28 @@ impl Budget {
         Some(missing.max(Cost::ZERO)).filter(|it| *it != Cost::ZERO)
     }
 
-    /// What to ask the job for. A process that keeps borrowing asks less and less often.
+    /// For how long a thread would have to compute in order to pay for `need`.
+    pub fn time_to_earn(&mut self, now: Instant, need: Cost) -> Duration {
+        let missing = self.shortfall(now, need).unwrap_or_default();
+        Duration::from_secs_f64(missing.time.max(missing.link) / CPU_SHARE)
+    }
+
+    /// What to ask the job for. A process that keeps borrowing asks less and less often. One that lacks
+    /// time has spent its own earnings, and asks for them too, so that the job does not lend them again.
     pub fn loan_for(&self, shortfall: Cost) -> Option<Cost> {
         let wanted = self.borrowed.max(MIN_ADVANCE).min(MAX_ADVANCE);
-        let advance = (wanted - self.credit.max(Cost::ZERO)).max(Cost::ZERO);
-        self.borrows().then_some(shortfall + advance)
+        let mut loan = shortfall + (wanted - self.credit.max(Cost::ZERO)).max(Cost::ZERO);
+        if loan.time > 0.0 {
+            loan.time += self.undeclared;
+        }
+        self.borrows().then_some(loan)
+    }
+
+    /// The job has granted this part of what [`Budget::loan_for`] has returned.
+    pub fn on_job_loan(&mut self, granted: Cost) {
+        let declared = granted.time.min(self.undeclared);
+        self.undeclared -= declared;
+        self.on_loan(granted - Cost::new(declared, 0.0));
     }
 
     pub fn on_loan(&mut self, loan: Cost) {
@@ -188,40 +229,6 @@ impl Budget {
         self.link
     }
 
-    /// Returns false if the process has been runnable too briefly since the last call.
-    pub fn on_run_times(&mut self, times: RunTimes) -> bool {
-        let ran = times.cpu_ns.saturating_sub(self.run_times.cpu_ns);
-        // The waits of a thread are forgotten when it exits.
-        let runnable = ran + times.wait_ns.saturating_sub(self.run_times.wait_ns);
-        if runnable >= MIN_RUNNABLE_NS {
-            self.cpu_share = (ran as f64 / runnable as f64).max(MIN_CPU_SHARE);
-            self.run_times = times;
-        }
-        runnable >= MIN_RUNNABLE_NS
-    }
-
-    /// What the job is charged for a loan. On a busy node, the process takes longer to earn the job a
-    /// second, and gets correspondingly more for one: points may take the same part of its time at any load.
-    pub fn job_cost(&self, loan: Cost) -> Cost {
-        Cost::new(loan.time * self.cpu_share, loan.link)
-    }
-
-    /// The inverse of [`Budget::job_cost`].
-    pub fn on_job_loan(&mut self, cost: Cost) {
-        self.on_loan(Cost::new(cost.time / self.cpu_share, cost.link));
-    }
-
-    /// Whether a pause for this work shows that the node may be busy, or the node was busy before.
-    pub fn needs_run_times(&self, work: Work) -> bool {
-        const BUSY: f64 = 0.9;
-        let computed = Work {
-            elapsed: Duration::ZERO,
-            ..work
-        };
-        self.cpu_share < BUSY
-            || work.elapsed.as_secs_f64() / TOLERATED_DELAY > self.cost_of(computed, true).time
-    }
-
     /// A process that `is_paused` waits for the link too.
     pub fn cost_of(&self, work: Work, is_paused: bool) -> Cost {
         let link = work.bytes as f64 / self.link.speed();
@@ -229,9 +236,7 @@ impl Budget {
             return Cost::new(work.cpu.as_secs_f64(), link);
         }
         let time = work.cpu.as_secs_f64() + link + work.requests as f64 * self.link.round_trip();
-        // In the rest of its pause, it would have waited for a CPU anyway.
-        let delayed = self.cpu_share * work.elapsed.as_secs_f64() / TOLERATED_DELAY;
-        Cost::new(delayed.clamp(time, MAX_DELAY_FACTOR * time), link)
+        Cost::new(time, link)
     }
 
     pub fn charge(&mut self, now: Instant, cost: Cost) {
@@ -276,7 +281,6 @@ impl Budget {
             cpu: Duration::from_secs_f64(seconds),
             requests: 1,
             bytes: (pending.new as f64 * RATIO) as u64,
-            elapsed: Duration::ZERO,
         };
         self.cost_of(work, is_paused)
     }
@@ -333,14 +337,53 @@ mod tests {
         assert_eq!(budget().loan_for(Cost::new(1.0, 1.0)), None);
     }
 
-    #[test]
-    fn a_process_earns_a_fiftieth_or_without_a_job_a_tenth() {
+    /// The credit of a new process after an activity.
+    fn earned(activity: Activity) -> f64 {
         let mut budget = Budget::new(Mode::Implied, Instant::now());
-        assert_eq!(affordable_points(budget.clone(), 19, 1000), None);
-        assert_eq!(affordable_points(budget.clone(), 21, 1000), Some(0));
-        budget.has_job = Some(false);
-        assert_eq!(affordable_points(budget.clone(), 99, 1000), None);
-        assert_eq!(affordable_points(budget, 101, 1000), Some(0));
+        budget.on_activity(activity);
+        budget.earn(budget.since + ms(3_600_000));
+        budget.credit.time
+    }
+
+    #[test]
+    fn a_process_earns_a_tenth_of_its_own_and_its_childrens_cpu_time() {
+        let (cpu, children) = (ms(2000), ms(3000));
+        let activity = Activity {
+            cpu,
+            children,
+            ..Activity::default()
+        };
+        assert!((earned(activity) - 0.5).abs() < 1e-9);
+    }
+
+    #[test]
+    fn waiting_refills_only_an_allowance_and_waiting_for_tasks_only_the_reserve() {
+        let (hour, nothing) = (ms(3_600_000), Activity::default());
+        let reserve = Budget::new(Mode::Implied, Instant::now()).reserve(1).time;
+        let waited = |waited| earned(Activity { waited, ..nothing });
+        let queued = |queued| earned(Activity { queued, ..nothing });
+        assert!((waited(ms(100)) - 0.002).abs() < 1e-9);
+        assert_eq!(waited(hour), reserve + MIN_ALLOWANCE);
+        assert_eq!(queued(hour), reserve);
+    }
+
+    #[test]
+    fn the_job_does_not_lend_a_process_what_it_has_spent_already() {
+        let mut budget = laptop(Mode::Implied);
+        let (now, tenth) = (budget.since, Cost::new(0.1, 0.0));
+        budget.on_activity(Activity {
+            cpu: ms(1000),
+            ..Activity::default()
+        });
+        budget.charge(now, tenth);
+        assert!(budget.loan_for(tenth).unwrap().time > 0.2);
+        // The job has earned the same tenth, and grants it in two parts.
+        for granted in [0.04, 0.06] {
+            budget.on_job_loan(Cost::new(granted, 0.0));
+        }
+        assert!(budget.credit.time.abs() < 1e-9);
+        budget.on_job_loan(tenth);
+        assert!((budget.credit.time - 0.1).abs() < 1e-9);
     }
 
     #[test]
@@ -353,86 +396,18 @@ mod tests {
     }
 
     #[test]
-    fn only_extreme_delays_raise_the_cost() {
+    fn a_delayed_request_hardly_raises_the_cost() {
         let mut budget = laptop(Mode::Implied);
         let work = Work {
             cpu: ms(5),
             requests: 2,
             bytes: 600_000,
-            elapsed: ms(400),
         };
         assert!((budget.cost_of(work, true).time - 0.155).abs() < 1e-9);
         assert_eq!(budget.cost_of(work, false).time, 0.005);
-        let after = |millis| {
-            budget
-                .cost_of(
-                    Work {
-                        elapsed: ms(millis),
-                        ..work
-                    },
-                    true,
-                )
-                .time
-        };
-        assert!((after(1500) - 0.5).abs() < 1e-9 && (after(3_600_000) - 1.55).abs() < 1e-9);
         budget.on_request(Sample::new(0, ms(900)));
         budget.on_request(Sample::new(450_000, ms(900)));
         assert!(budget.cost_of(work, true).time < 0.17);
-    }
-
-    /// Reports a further second in which the process was runnable.
-    fn run_for(budget: &mut Budget, cpu_ms: u64) {
-        let before = budget.run_times;
-        assert!(budget.on_run_times(RunTimes {
-            cpu_ns: before.cpu_ns + cpu_ms * 1_000_000,
-            wait_ns: before.wait_ns + (1000 - cpu_ms) * 1_000_000,
-            ..before
-        }));
-    }
-
-    #[test]
-    fn a_pause_on_a_busy_server_counts_with_the_share_of_a_cpu() {
-        let mut budget = Budget::new(Mode::Implied, Instant::now());
-        let work = Work {
-            cpu: ms(2),
-            elapsed: ms(30),
-            ..Work::default()
-        };
-        assert!(budget.needs_run_times(work));
-        // With a whole CPU, the delay has another cause, such as a slow disk at home.
-        for (cpu_ms, cost) in [(1000, 0.01), (250, 0.0025), (0, 0.002), (1000, 0.01)] {
-            run_for(&mut budget, cpu_ms);
-            assert!((budget.cost_of(work, true).time - cost).abs() < 1e-9);
-        }
-        assert!(!budget.on_run_times(budget.run_times));
-    }
-
-    #[test]
-    fn points_may_take_a_tenth_of_the_time_at_any_load() {
-        for cpu_ms in [1000, 500, 250, 100] {
-            let mut budget = laptop(Mode::Implied);
-            let earlier = budget.clone();
-            run_for(&mut budget, cpu_ms);
-            budget.refund(earlier);
-            let earned = Cost::new((IMPLIED_SHARE - OWN_SHARE) * ms(cpu_ms).as_secs_f64(), 0.0);
-            budget.on_job_loan(earned);
-            assert!((budget.job_cost(budget.credit).time - earned.time).abs() < 1e-9);
-            budget.earn(budget.since + ms(1000));
-            assert!((budget.credit.time - 0.1).abs() < 1e-9, "{cpu_ms}");
-        }
-    }
-
-    #[test]
-    fn a_slow_link_costs_a_busy_server_as_much_as_an_idle_one() {
-        let mut budget = laptop(Mode::Implied);
-        let work = Work {
-            cpu: ms(5),
-            requests: 2,
-            bytes: 600_000,
-            elapsed: ms(1500),
-        };
-        run_for(&mut budget, 100);
-        assert!((budget.cost_of(work, true).time - 0.155).abs() < 1e-9);
     }
 
     #[test]

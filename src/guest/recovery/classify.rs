@@ -19,7 +19,7 @@ use crate::sys::mem::word64;
 use crate::sys::stub::stage::journal::{COUNTED, LOGGED};
 use crate::sys::{abi, limits, process};
 use crate::syscall::interrupted::timeouts::held_back;
-use crate::syscall::queue::is_queue_call;
+use crate::syscall::queue::{has_transfers, is_queue_call};
 use crate::syscall::traces::{self, Trace};
 use crate::syscall::{self, Follows, GuestMemory, fork, futex, table};
 
@@ -58,7 +58,7 @@ pub(super) fn classify(
     let ([first, second, third, ..], mode) = (call.args, budget.mode());
     let name = table::find(call.nr).map_or("", |row| row.name);
     Ok(match (name, usage) {
-        _ if is_queue_call(call.nr, &call.args) && third == 0 => Need::Nothing,
+        _ if is_queue_call(call.nr, &call.args) && !has_transfers(&call.args) => Need::Nothing,
         (_, Use::Futex) if futex::is_repeatable(call.nr, &call.args) => Need::Nothing,
         (_, Use::Futex) => Need::Log,
         (_, Use::Buffer) if syscall::sends(call.nr) => Need::Log,
@@ -162,8 +162,9 @@ fn before_mapping(current: &Current, call: &Syscall) -> Need {
         true => pages(start, len),
         false => (0, 0),
     };
-    // Forwarded mappings take no care to avoid what the last point needs.
-    match !is_unmap && flags & abi::MAP_SHARED != 0 || current.is_needed_at_home(replaced) {
+    // Only a plain shared mapping of a file is placed where the last point needs nothing.
+    let is_special = !is_unmap && flags & abi::MAP_SHARED != 0 && flags != abi::MAP_SHARED;
+    match is_special || current.is_needed_at_home(replaced) {
         true => Need::Point(replaced),
         false => Need::Nothing,
     }
@@ -194,7 +195,16 @@ pub fn needs_undo(sent: &Forwarded) -> bool {
     !is_logged(sent)
         && (matches!(trace, Trace::Position(_) | Trace::Closed(_))
             || matches!(sent.call.nr, abi::SYS_OPEN | abi::SYS_OPENAT)
+            || creates_private_fds(sent.call.nr)
             || sent.forward.request.flags & COUNTED != 0)
+}
+
+/// Whether a syscall only creates fds that no other process can reach, so that closing them undoes it.
+pub(super) fn creates_private_fds(nr: u64) -> bool {
+    matches!(
+        nr as i64,
+        libc::SYS_pipe | libc::SYS_pipe2 | libc::SYS_epoll_create1
+    )
 }
 
 fn logged_calls<'a>(current: &'a Current) -> impl Iterator<Item = &'a Syscall> {

@@ -67,6 +67,15 @@ pub struct Log {
     size: u64,
 }
 
+/// Frees the disk space of these offsets of the journal `fd`.
+pub(super) fn free(current: &mut Current, fd: Fd, (start, end): Range) -> io::Result<()> {
+    if start < end {
+        let args = [fd.arg(), PUNCH_HOLE, start, end - start];
+        current.try_home(libc::SYS_fallocate as u64, args)?;
+    }
+    Ok(())
+}
+
 impl Log {
     /// The records before `end` stay valid until the first point is complete.
     pub fn new(fd: Fd, end: u64, is_detached: bool) -> io::Result<Log> {
@@ -272,12 +281,8 @@ impl Log {
         Ok(())
     }
 
-    fn free(&self, current: &mut Current, (start, end): Range) -> io::Result<()> {
-        if start < end {
-            let args = [self.fd.arg(), PUNCH_HOLE, start, end - start];
-            current.try_home(libc::SYS_fallocate as u64, args)?;
-        }
-        Ok(())
+    fn free(&self, current: &mut Current, range: Range) -> io::Result<()> {
+        free(current, self.fd, range)
     }
 
     /// Sends the writer's output until at most `rest` bytes are left.

@@ -1,7 +1,7 @@
 //! Recovery points of a guest under `mosrun --survive` or `--workers` (`docs/internals/recovery.md`).
 //!
 //! - Every request with an effect follows a point that shows its thread about to send it, except
-//!   in a `gap`, during which home cannot recover the process.
+//!   in a `gap`, during which home cannot recover the process, and if it joins the `task_log`.
 //! - Whatever else has changed at home since the last point can be undone (`rollback`, `appends`).
 //! - If a required point fails, the protection ends until `transfer` and `start` renew it.
 //!
@@ -9,6 +9,7 @@
 //! next host continues the same journal.
 
 mod account;
+mod activity;
 mod appends;
 mod budget;
 mod classify;
@@ -21,6 +22,7 @@ mod link;
 mod point;
 mod schedule;
 mod start;
+mod task_log;
 mod tasks;
 mod transfer;
 mod usage;
@@ -42,6 +44,8 @@ pub use self::point::{Parts, Purpose};
 use self::schedule::Schedule;
 pub(crate) use self::start::occupies_deputy;
 pub use self::start::{is_renewable, waits_for_input};
+use self::task_log::TaskLog;
+pub use self::task_log::is_recorded;
 use self::tasks::Tasks;
 use self::transfer::Transfer;
 use self::usage::UsageReport;
@@ -74,6 +78,9 @@ pub struct Protection {
     transfer: Transfer,
     appends: Appends,
     tasks: Tasks,
+    task_log: TaskLog,
+    /// The seconds that a point needs, if the last one was too expensive.
+    refused_time: f64,
     usage: UsageReport,
     /// The CPU time on this node, as of the last point or second.
     cpu: Duration,
@@ -113,6 +120,8 @@ impl Protection {
             transfer: Transfer::default(),
             appends: Appends::default(),
             tasks: Tasks::default(),
+            task_log: TaskLog::default(),
+            refused_time: 0.0,
             usage: UsageReport::default(),
             cpu: Duration::ZERO,
             logged: HashMap::new(),
@@ -135,6 +144,7 @@ impl Protection {
     pub fn on_exec(&self) -> Protection {
         Protection {
             usage: self.usage.on_exec(),
+            account: self.account.on_exec(),
             ..Protection::new(self.account.budget.clone())
         }
     }
@@ -158,6 +168,7 @@ impl Protection {
         if self.is_active && !task.has_journal() {
             (self.is_active, self.gap) = (false, None);
             self.log.take_if(|it| !it.is_detached);
+            self.task_log.close();
             (self.transfer, self.is_unlocked) = (Transfer::default(), None);
             self.schedule.on_end(Instant::now());
         }
@@ -185,6 +196,11 @@ impl Protection {
         if !matches!(call.nr, abi::SYS_WRITE | abi::SYS_WRITEV) {
             self.appends.on_other_syscall(call);
         }
+        if usage == Use::None
+            && let Some(need) = self.classify_for_log(current, call)?
+        {
+            return Ok(need);
+        }
         let need = classify::classify(current, call, usage, (mm, &self.account.budget))?;
         Ok(match need {
             Need::Nothing if self.is_in_gap() && gap::may_block_deputy(call) => Need::Point((0, 0)),
@@ -196,7 +212,9 @@ impl Protection {
     pub fn on_unprotected_syscall(&mut self, task: &Task, call: &Syscall) {
         let medium = || task.fds().get(call.fd()).medium;
         let is_final = match traces::trace(call.nr, &call.args) {
-            _ if is_queue_call(call.nr, &call.args) => true,
+            _ if is_queue_call(call.nr, &call.args) => {
+                self.mode() == Mode::Requested || self.lacks_task_log()
+            }
             Trace::Seen if matches!(call.nr, abi::SYS_WRITE | abi::SYS_WRITEV) => {
                 medium() != Some(Medium::File)
             }
@@ -359,9 +377,10 @@ impl Protection {
     /// Whether a point must precede the next syscall. A recovery delivers signals at once, so a wait
     /// that one of them has ended must not be repeated.
     pub fn is_urgent(&self, task: &Task) -> bool {
-        rollback::is_nearly_full(task)
-            || task.was_woken()
-            || rollback::has_signals(task) && self.has_new_handler(task)
+        !task.is_replaying()
+            && (rollback::is_nearly_full(task)
+                || task.was_woken()
+                || rollback::has_signals(task) && self.has_new_handler(task))
     }
 
     fn has_new_handler(&self, task: &Task) -> bool {

@@ -107,6 +107,8 @@ impl Protection {
                 // A guest that has been killed must keep its last point.
                 tracee::regs(current.tid().0)?;
                 self.schedule.invest(cost);
+                // The estimate may have been too low, as if rewritten pages were unchanged.
+                self.refused_time = self.refused_time.max(2.0 * cost.time);
                 self.on_error(current, &error, priority == Priority::Required)
                     .map(|()| false)
             }
@@ -124,6 +126,9 @@ impl Protection {
         self.account.budget.on_point(cost, pending);
         self.schedule.on_point(Instant::now(), self.cpu, cost);
         self.appends.on_point();
+        self.task_log
+            .on_point(current, self.account.budget.mode())?;
+        self.refused_time = 0.0;
         self.observe(current, cpu);
         self.transfer = Default::default();
         (self.has_opened, self.caught) = (false, caught_signals(current));
@@ -216,6 +221,7 @@ impl Protection {
     ) -> Result<Pending, PointError> {
         let (changes, pending) = self.take_changes(current, mm, &image.program, replaced)?;
         let cost = self.account.budget.estimate(pending, true);
+        self.refused_time = cost.time;
         if priority == Priority::Optional && !self.schedule.is_worthwhile(self.cpu, cost) {
             return Err(PointError::TooExpensive);
         }

@@ -19,7 +19,7 @@ use crate::migrate::fault;
 use crate::sys::abi;
 use crate::sys::ids::Fd;
 use crate::sys::mem::word64;
-use crate::sys::stub::stage::journal::{END, FD, FIRST_RECORD, RENEWS};
+use crate::sys::stub::stage::journal::{END, FD, FIRST_RECORD, RENEWS, TASK_LOG_END};
 use crate::syscall::queue::is_queue_call;
 use crate::syscall::traces::{self, Trace};
 use crate::syscall::{self, Resume, futex};
@@ -39,7 +39,9 @@ impl Protection {
             return Ok(None);
         }
         let (stub, start) = (current.stub(), Instant::now());
-        let words = current.deputy().read_memory(stub + FD, END + 8 - FD)?;
+        let words = current
+            .deputy()
+            .read_memory(stub + FD, TASK_LOG_END + 8 - FD)?;
         let round_trip = start.elapsed();
         let (fd, end) = (word64(&words, 0), word64(&words, (END - FD) as usize));
         let reply = current.deputy().call_warden(warden::GetProtection(ROLES))?;
@@ -64,8 +66,10 @@ impl Protection {
             protection.log = Some(Log::new(fd, end.max(FIRST_RECORD), false)?);
             announce(current, fd)?;
             rollback::on_onward_migration(current)?;
-            // The next effect would have to wait for all of its memory.
-            protection.transfer.is_wanted = mode == Mode::Implied;
+            let log_end = word64(&words, (TASK_LOG_END - FD) as usize);
+            protection.task_log.resume(current, (fd, log_end), mode)?;
+            // The next effect would have to wait for all of its memory, unless it can be logged.
+            protection.transfer.is_wanted = mode == Mode::Implied && !current.is_replaying();
         } else if !current.can_roll_back()
             || parts.mm.is_in_post_copy()
             || obstacle(current, &current.program().areas).is_some()

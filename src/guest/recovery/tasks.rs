@@ -258,7 +258,10 @@ impl Protection {
 
     fn drop_replaced_points(&mut self, current: &mut Current) -> io::Result<()> {
         self.tasks.replaces_points &= self.mode() == Mode::Implied;
-        if self.tasks.replaces_points() && (current.can_roll_back() || self.log.is_some()) {
+        if self.tasks.replaces_points()
+            && !current.is_replaying()
+            && (current.can_roll_back() || self.log.is_some())
+        {
             rollback::commit_before_request(current, None)?;
             self.close_journal(current)?;
         }

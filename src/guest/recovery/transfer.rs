@@ -33,21 +33,33 @@ pub struct Transfer {
     round: Option<f64>,
     /// Output has been written that a recovery may be unable to undo.
     pub is_wanted: bool,
+    /// The task log is to be replaced by a point, if there is credit for all of that.
+    is_for_log: bool,
 }
 
 impl Protection {
     /// When [`Protection::advance`] has work, or a blocked process is to be interrupted for that.
     pub fn deadline(&self, task: &Task) -> Option<Instant> {
-        let has_work = self.transfer.round.is_some()
-            || self.transfer.is_wanted
-            || self.schedule.is_periodic_due(self.cpu);
+        if task.is_replaying() {
+            return self.replay_deadline();
+        }
+        let quiet_at = self.quiet_deadline(task);
         match (task.has_journal(), task.idle_thread()) {
             (false, _) if self.tasks.replaces_points() => None,
             (true, idle) if self.is_in_gap() => idle.and(self.gap.as_ref()).map(Gap::deadline),
             (false, None) => Some(self.schedule.interrupt_at()),
             (false, Some(_)) => Some(self.schedule.next_at()),
-            (true, idle) => idle.filter(|_| has_work).map(|_| self.schedule.next_at()),
+            (true, None) => quiet_at.map(|at| at.max(self.schedule.interrupt_at())),
+            (true, Some(_)) if self.has_work() => Some(self.schedule.next_at()),
+            (true, Some(_)) => quiet_at.map(|at| at.max(self.schedule.next_at())),
         }
+    }
+
+    /// Whether a protected process has a transfer to continue or to begin.
+    fn has_work(&self) -> bool {
+        self.transfer.round.is_some()
+            || self.transfer.is_wanted
+            || self.schedule.is_periodic_due(self.cpu)
     }
 
     /// A blocked process is still unprotected.
@@ -56,8 +68,9 @@ impl Protection {
             .postpone_interruption(Instant::now(), was_interrupted);
     }
 
-    /// A blocked process is about to be interrupted for its renewal.
-    pub fn on_blocked(&mut self) {
+    /// A blocked process is about to be interrupted for its renewal, or for a point that replaces its log.
+    pub fn on_blocked(&mut self, task: &Task) {
+        self.transfer.is_wanted |= self.claim_quiet_attempt(task);
         self.growth.on_blocked();
     }
 
@@ -81,6 +94,13 @@ impl Protection {
             return Ok(gap.is_over(Instant::now(), self.account.budget.affordable_interval()));
         }
         self.account.begin(current, Priority::Background);
+        if self.claim_quiet_attempt(current) {
+            // It may be rewriting its memory, so that a transfer without enough credit would never end.
+            self.transfer.is_for_log = self.account.affords(current, self.expected_point())?;
+        }
+        if current.has_journal() && !self.has_work() && !self.transfer.is_for_log {
+            return Ok(false);
+        }
         let result = self.step(current, mm, cpu);
         let cost = self.account.settle(current);
         if !current.has_journal() {
@@ -154,7 +174,10 @@ impl Protection {
         let (cost, usual) = (budget.estimate(pending, true), budget.usual_time());
         let previous = self.transfer.round.take();
         let is_optional = current.has_journal() && previous.is_none() && !self.transfer.is_wanted;
-        if is_optional && !self.schedule.justifies(self.cpu, cost) {
+        let replaces_log = std::mem::take(&mut self.transfer.is_for_log)
+            && self.account.affords(current, Cost::new(cost.time, 0.0))?;
+        if is_optional && !replaces_log && !self.schedule.justifies(self.cpu, cost) {
+            self.refused_time = cost.time;
             return Ok(false);
         }
         if cost.time > SHORT_POINT + usual && previous.is_none_or(|it| cost.time < it / 2.0) {

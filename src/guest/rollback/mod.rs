@@ -38,6 +38,7 @@ const MAX_SIGNALS: u32 = 24;
 /// The fds among which the file cache opens files in advance.
 const COVERED_FDS: u64 = 192;
 const REASON: &str = "It cannot resume at home: ";
+pub(crate) const REPLAY_FAILED: &str = "a repeated task has behaved differently";
 const PATH_MAX: usize = 4096;
 
 fn state(task: &mut Task) -> Option<&mut WayBack> {
@@ -198,6 +199,31 @@ pub fn commit(current: &mut Current, why: Option<&str>) -> io::Result<()> {
 
 /// Like [`commit`], but signals stay with the deputy, where they interrupt the next request.
 pub fn commit_before_request(current: &mut Current, why: Option<&str>) -> io::Result<()> {
+    match current.is_replaying() {
+        true => Err(abandon_replay(current, why.unwrap_or(REPLAY_FAILED))),
+        false => end_protection(current, why),
+    }
+}
+
+/// Keeps home from recovering the process again. Returns the error with which its host is to stop.
+pub(crate) fn abandon_replay(current: &mut Current, why: &str) -> io::Error {
+    let cause = io::Error::other(format!(
+        "its recovery from an earlier loss has failed: {why}"
+    ));
+    // The current thread's deputy is idle, and the others follow its decision.
+    end_protection(current, Some(why)).err().unwrap_or(cause)
+}
+
+/// The same if all deputies may be busy.
+pub(crate) fn abandon_blocked_replay(task: &mut Task, why: &str) -> io::Error {
+    match task.idle_thread() {
+        Some(index) => abandon_replay(&mut task.current(index), why),
+        // The next attempt may come further. Home gives up after a few.
+        None => io::Error::other(why.to_owned()),
+    }
+}
+
+fn end_protection(current: &mut Current, why: Option<&str>) -> io::Result<()> {
     if current.has_journal() {
         // A deferred write of any thread may rely on a recovery if it fails.
         current.finish_writes()?;
@@ -251,6 +277,12 @@ fn edit_loss_message(current: &mut Current, edit: impl FnOnce(&str) -> String) -
     text.truncate(capacity);
     deputy.write_memory(base + offset, &text)?;
     deputy.write_memory(base + stub::LOST_LEN, &(text.len() as u32).to_le_bytes())
+}
+
+/// Whether a recovery would close `fd`.
+pub(crate) fn closes(task: &Task, fd: Fd) -> bool {
+    let state = task.image().journey.way_back.as_ref();
+    state.is_some_and(|it| it.opened.contains(&fd.0))
 }
 
 pub fn after_open(current: &mut Current, fd: Fd) -> io::Result<()> {
@@ -355,6 +387,7 @@ pub fn is_invisible_open(current: &mut Current, call: &Syscall) -> io::Result<bo
         return Ok(true);
     };
     Ok(match stat_for_open(current, call, &path)? {
+        Some(stat) if path == b"/dev/null\0" && !stat.is_pipe() => true,
         Some(stat) if flags & abi::O_ACCMODE != 0 => stat.is_regular(),
         Some(stat) => stat.is_plain(),
         None => flags & abi::O_CREAT == 0 && !path.starts_with(b"/proc/"),

@@ -119,6 +119,8 @@ pub struct Task {
     parent_journal: Option<Fd>,
     /// A signal has ended a wait since the last recovery point.
     was_woken: bool,
+    /// Present during a replay.
+    held_signals: Option<protection::HeldSignals>,
 }
 
 impl Task {
@@ -176,6 +178,7 @@ impl Task {
             are_fds_covered: false,
             parent_journal: None,
             was_woken: false,
+            held_signals: None,
         };
         for thread in threads {
             task.add_thread(thread);

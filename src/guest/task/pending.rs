@@ -124,6 +124,11 @@ impl Current<'_> {
     /// Handles a signal that the home kernel has delivered to the deputy.
     pub fn receive_signal(&mut self, info: Box<SigInfo>) -> io::Result<()> {
         self.invalidate_caches();
+        let tid = self.tid();
+        if let Some(held) = &mut self.held_signals {
+            held.push((tid, info));
+            return Ok(());
+        }
         if let Some(rollback) = &mut self.image.journey.way_back {
             rollback.signals += 1;
         }

@@ -4,14 +4,20 @@
 
 use crate::guest::task::Task;
 use crate::image::format::ranges::{Range, overlaps};
-use crate::sys::ids::Fd;
+use crate::migrate::deputy::SigInfo;
+use crate::sys::ids::{Fd, Pid};
 use crate::wire::channel::PROGRAM;
 
 pub(super) struct PointNeeds {
     /// The deputy's pages and file mappings.
     ranges: Vec<Range>,
     has_pages: bool,
+    /// The task log has results since the point, which a recovery may be unable to reproduce.
+    has_results: bool,
 }
+
+/// The signals that a process gets at the end of its replay, each with its thread.
+pub(super) type HeldSignals = Vec<(Pid, Box<SigInfo>)>;
 
 impl Task {
     /// Whether home can still resume the process from its departure or its last recovery point.
@@ -23,7 +29,35 @@ impl Task {
         self.journal.is_some()
     }
 
-    /// Whether it has a journal in which this host has stored a point.
+    pub(crate) fn journal(&self) -> Option<Fd> {
+        self.journal
+    }
+
+    /// Whether it repeats logged requests, and so must neither have an effect nor migrate.
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.held_signals.is_some()
+    }
+
+    /// Its pending signals have come after the last logged request.
+    pub(crate) fn begin_replay(&mut self) {
+        let held = self.held_signals.get_or_insert_default();
+        for thread in &mut self.threads {
+            let tid = thread.tid();
+            let received = std::mem::take(&mut thread.deputy_mut().signals);
+            held.extend(thread.pending.drain(..).chain(received).map(|it| (tid, it)));
+        }
+    }
+
+    /// The caller must collect the signals.
+    pub(crate) fn end_replay(&mut self) {
+        for (tid, info) in self.held_signals.take().into_iter().flatten().rev() {
+            if let Some(index) = self.thread_with_tid(tid) {
+                self.current(index).deputy().signals.push_front(info);
+            }
+        }
+    }
+
+    /// Whether it has a journal in which this host has stored a point, or from which it was recovered.
     pub(crate) fn has_point(&self) -> bool {
         self.last_point.is_some()
     }
@@ -68,6 +102,13 @@ impl Task {
         }
     }
 
+    /// Call when this guest exits.
+    pub(crate) fn end_vfork_without_exec(&self) {
+        if let Some(parent) = &self.vfork_parent {
+            parent.set_vfork_exited(true);
+        }
+    }
+
     pub(crate) fn set_journal(&mut self, journal: Option<Fd>) {
         if let Some(fd) =
             std::mem::replace(&mut self.journal, journal).or(self.parent_journal.take())
@@ -92,8 +133,32 @@ impl Task {
     }
 
     pub(crate) fn on_point(&mut self, ranges: Vec<Range>, has_pages: bool) {
-        self.last_point = Some(PointNeeds { ranges, has_pages });
+        self.last_point = Some(PointNeeds {
+            ranges,
+            has_pages,
+            has_results: false,
+        });
+        self.inbox.set_vfork_exited(false);
         self.forget_undo();
+    }
+
+    /// The journal has got the pages that the last point needs of the deputy's copy.
+    pub(crate) fn on_home_copy_saved(&mut self) {
+        if let Some(point) = &mut self.last_point {
+            point.has_pages = false;
+        }
+    }
+
+    /// The task log has got an entry from which other processes may have drawn conclusions.
+    pub(crate) fn on_logged_result(&mut self) {
+        if let Some(point) = &mut self.last_point {
+            point.has_results = true;
+        }
+    }
+
+    /// Whether a recovery would have to reproduce results, and so may fail.
+    pub(crate) fn has_logged_results(&self) -> bool {
+        self.last_point.as_ref().is_some_and(|it| it.has_results)
     }
 
     /// Starts an empty undo list.

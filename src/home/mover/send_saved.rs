@@ -21,9 +21,11 @@ use crate::migrate::source;
 use crate::sys::abi;
 use crate::wire::client::Client;
 use crate::wire::control::Figures;
+use crate::wire::extension::Features;
 use crate::wire::refusal::Refusal;
 
-/// `at_home` is the part of `memory` that the deputies have. They must block all signals.
+/// `at_home` is the part of `memory` that the deputies have. They must block all signals. `on_offer` gets the
+/// features of the target, when the mapped files have been leased.
 pub(super) fn send_saved(
     process: &Process,
     mut image: Meta,
@@ -31,6 +33,7 @@ pub(super) fn send_saved(
     deputies: &mut [Deputy],
     warden: &mut UnixStream,
     client: &mut Client,
+    on_offer: impl FnOnce(Option<Features>) -> Result<(), Refusal>,
 ) -> Result<Figures, Refusal> {
     let (id, start, program) = (process.id()?, Instant::now(), &mut image.program);
     match_files(id.pid, &mut program.areas, &mut deputies[0])?;
@@ -55,6 +58,7 @@ pub(super) fn send_saved(
         process.job.survives,
         client,
     )?;
+    on_offer(target.reply.features)?;
     let (conn, mut sender) = (&mut target.conn, Outgoing::from_home(id.pid, None));
     sender.set_distant(conn, target.is_distant)?;
     sender.negotiate(conn, target.reply, target.route, Late::Never)?;

@@ -156,6 +156,7 @@ fn try_on_node(
         deputies,
         warden,
         client,
+        |_| Ok(()),
     )
     .inspect_err(|_| drop(make_idle(&image, &memory.index, deputies)))
 }

@@ -7,9 +7,11 @@
 //! What is packed (raw deflate) is a chunk of at most 1 MiB; the checksum is of the bytes in the file. The chunks of a frozen process carry what a
 //! migration sends: the frame of a `Meta`, then pages. Those of a checkpoint are described in mosix-checkpoint(5).
 
+pub(crate) mod home_copy;
 pub(crate) mod journal;
 pub(super) mod pace;
 pub(crate) mod page_file;
+pub(crate) mod task_log;
 
 use std::io::{self, Read, Write};
 use std::time::Instant;

@@ -106,7 +106,7 @@ mos_stub_plain_end:
     jle 1f
     mov rcx, r12
     shr rcx, {unit_shift}
-    and ecx, 0x3fffffff /* without LOGGED and COUNTED */
+    and ecx, 0x1fffffff /* without LOGGED, COUNTED and RECORDED */
     jz 4f
     imul rax, rcx
 4:  cmp rax, rbp

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::io;
 
 use crate::image::Area;
-use crate::image::format::ranges::{Range, holds, minus, sorted, union};
+use crate::image::format::ranges::{Range, common, holds, minus, sorted, union};
+use crate::image::store::home_copy::HomeCopy;
 use crate::image::store::journal::{Point, Reader};
 use crate::image::transfer::copier::changes::SavedPages;
 use crate::image::transfer::copier::is_anonymous;
@@ -26,6 +27,17 @@ pub(super) struct SavedMemory {
     written: RefCell<BTreeMap<u64, Box<Page>>>,
     /// A failure that must not pass for a bad address.
     error: RefCell<Option<io::Error>>,
+}
+
+/// Takes the pages that the deputy may have discarded since `point` from the journal.
+pub(super) fn use_home_copy(copy: &HomeCopy, point: &mut Point, journal: &mut Reader) {
+    for (range, offset) in copy.extents() {
+        for (start, end) in common(&[range], &point.unchanged) {
+            journal.add_extent(start, end - start, offset + (start - range.0));
+        }
+    }
+    point.saved = union(&point.saved, &common(&copy.ranges, &point.unchanged));
+    point.unchanged = minus(&point.unchanged, &copy.ranges);
 }
 
 impl SavedMemory {

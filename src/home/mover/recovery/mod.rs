@@ -11,6 +11,7 @@ mod resume;
 mod rewind;
 mod signals;
 mod state;
+mod task_log;
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -27,6 +28,7 @@ use crate::sys::cpu;
 use crate::sys::tracked;
 use crate::wire::client::Client;
 use crate::wire::control::Outcome;
+use crate::wire::extension::Features;
 use crate::wire::frame::write_frame;
 use crate::wire::refusal::Refusal;
 
@@ -44,6 +46,10 @@ enum RecoveryError {
     MissingReply,
     #[error("its last writes cannot be undone, because another process has changed {0}")]
     FileChanged(String),
+    #[error("{0} has changed since a finished task mapped it")]
+    InputChanged(String),
+    #[error("its logged tasks cannot be repeated from its last recovery point")]
+    StaleLog,
 }
 
 impl From<RecoveryError> for io::Error {
@@ -56,7 +62,7 @@ impl From<RecoveryError> for io::Error {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct RecoveryJob {
     pub process: OutJob,
-    /// Its node is the home node. That needs no mosd.
+    /// Its node is the home node. That needs no mosd, unless a host has to replay its task log.
     pub is_at_home: bool,
 }
 
@@ -93,7 +99,8 @@ fn recover(recovery: &RecoveryJob, warden: &mut UnixStream) -> Result<Outcome, R
     let journey = &mut rewound.image.journey;
     journey.nmigs = journey.nmigs.max(job.nmigs);
     journey.cpu_away_ns = journey.cpu_away_ns.max(job.cpu_away_ns);
-    if recovery.is_at_home {
+    let nmigs = journey.nmigs;
+    if recovery.is_at_home && !rewound.task_log.has_entries {
         // Another node may have them.
         (rewound.image.program.check_registers(cpu::xfeatures())).map_err(Refusal::passing)?;
         resume::at_home(pid, rewound, warden).inspect_err(give_up)?;
@@ -103,6 +110,15 @@ fn recover(recovery: &RecoveryJob, warden: &mut UnixStream) -> Result<Outcome, R
     let process = Process::new(job, &register(client)?);
     let (memory, deputies) = (&rewound.memory, &mut rewound.deputies);
     let at_home = memory.unchanged();
+    let task_log = &mut rewound.task_log;
+    let on_offer = |features: Option<Features>| {
+        if task_log.has_entries && !features.is_some_and(|it| it.contains(Features::TASK_LOGS)) {
+            return Err(Refusal::lasting(
+                "that node's release of mos cannot repeat its tasks",
+            ));
+        }
+        Ok(task_log.hand_over(&journal, nmigs).inspect_err(give_up)?)
+    };
     send_saved(
         &process,
         rewound.image,
@@ -110,6 +126,7 @@ fn recover(recovery: &RecoveryJob, warden: &mut UnixStream) -> Result<Outcome, R
         deputies,
         warden,
         client,
+        on_offer,
     )
     .map(Outcome::Moved)
 }

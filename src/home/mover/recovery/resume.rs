@@ -21,6 +21,7 @@ pub(super) fn at_home(pid: i32, rewound: Rewound, warden: &mut UnixStream) -> io
         mut image,
         memory,
         mut deputies,
+        ..
     } = rewound;
     std::thread::sleep(image.arrived(Moment::now(0)));
     let mut arrival = Arrival::new(pid, image, None)?;

@@ -5,14 +5,16 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 
-use super::memory::SavedMemory;
+use super::memory::{SavedMemory, use_home_copy};
 use super::signals::{self, Recipient};
 use super::state::{has_point, set_word};
+use super::task_log::TaskLog;
 use super::{RecoveryError, appends, fence, forks};
 use crate::home::mover::restore::reconcile;
 use crate::image::format::calls::Calls;
 use crate::image::format::rollback::WayBack;
 use crate::image::format::{areas, ranges};
+use crate::image::store::home_copy::HomeCopy;
 use crate::image::store::journal::{Effect, FileChanges, Point, Reader};
 use crate::image::{Area, Kind, Meta, Program, Thread};
 use crate::migrate::deputy::Deputy;
@@ -34,6 +36,7 @@ pub(super) struct Rewound {
     pub image: Meta,
     pub memory: SavedMemory,
     pub deputies: Vec<Deputy>,
+    pub task_log: TaskLog,
 }
 
 pub(super) fn rewind(pid: i32, first: u64, file: &File) -> io::Result<Rewound> {
@@ -42,12 +45,20 @@ pub(super) fn rewind(pid: i32, first: u64, file: &File) -> io::Result<Rewound> {
         return Err(RecoveryError::Unprotected.into());
     }
     let read = |offset| mem::read_word(pid, first + offset);
-    let reader = Reader::new(
+    let mut reader = Reader::new(
         file.try_clone()?,
         (read(journal::START)?, read(journal::END)?),
     )?;
     let mut point = reader.point()?;
+    let copy = HomeCopy::read(file, read(journal::POINTS)?)?;
+    if let Some(copy) = &copy {
+        use_home_copy(copy, &mut point, &mut reader);
+    }
+    let mut task_log = TaskLog::read(pid, first, &point, copy.is_some())?;
     let (mut deputies, exited) = match_threads(pid, first, &mut point, deputies)?;
+    if !exited.is_empty() || point.replaced != (0, 0) {
+        task_log.forbid()?;
+    }
     let files = appends::truncate(pid, first, file)?;
     let deputy = deputies.first_mut().ok_or(RecoveryError::MissingThread)?;
     undo(pid, first, deputy, &files)?;
@@ -62,6 +73,9 @@ pub(super) fn rewind(pid: i32, first: u64, file: &File) -> io::Result<Rewound> {
     let mut image = point.image;
     let effects = point.threads.iter().map(|it| it.1.as_ref());
     let cancelled = forks::settle((pid, first), effects.zip(&mut deputies), file)?;
+    if !cancelled.is_empty() {
+        task_log.forbid()?;
+    }
     for (thread, (_, effect)) in image.program.threads.iter_mut().zip(point.threads) {
         if let Some(effect) = effect {
             let (mut value, output) = saved_reply(pid, file, first, thread.stub)?;
@@ -85,6 +99,7 @@ pub(super) fn rewind(pid: i32, first: u64, file: &File) -> io::Result<Rewound> {
         image,
         memory,
         deputies,
+        task_log,
     })
 }
 

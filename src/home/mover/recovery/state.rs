@@ -20,6 +20,8 @@ pub(in crate::home) struct Protection {
     pub size: u64,
     /// A recovery will have to truncate files.
     pub has_appended: bool,
+    /// A host will have to replay its task log, even on the home node.
+    pub has_task_log: bool,
 }
 
 impl Protection {
@@ -34,6 +36,7 @@ impl Protection {
             records: (read(journal::START)?, read(journal::END)?),
             size: read(journal::SIZE)?,
             has_appended: read(journal::APPENDED)? != 0,
+            has_task_log: read(journal::TASK_LOG_END)? > journal::TASK_LOG,
         })
     }
 

@@ -83,9 +83,14 @@ impl Warden {
             self.recoveries
                 .begin(pid, loss, now, config::outage::timeout())?;
         }
+        // A host cannot reuse the deputy's stale pages.
+        let room_mb = match protection.has_task_log {
+            true => free_bytes(pid) >> 20,
+            false => home_room_mb(pid),
+        };
         let cluster = Cluster {
             home: self.home(),
-            home_room_mb: home_room_mb(pid).min(self.memory.unused_share(&self.tree) >> 20),
+            home_room_mb: room_mb.min(self.memory.unused_share(&self.tree) >> 20),
             servers: &nodes::candidates(),
         };
         match self.recoveries.next(pid, &cluster, now)? {
@@ -178,12 +183,16 @@ impl Warden {
     }
 }
 
+fn free_bytes(pid: Pid) -> u64 {
+    const RESERVE: u64 = 64 << 20;
+    room::without_swap(pid.0)
+        .unwrap_or(u64::MAX)
+        .saturating_sub(RESERVE)
+}
+
 /// The size up to which `pid` may return.
 pub(super) fn home_room_mb(pid: Pid) -> u64 {
-    const RESERVE: u64 = 64 << 20;
-    let free = room::without_swap(pid.0)
-        .unwrap_or(u64::MAX)
-        .saturating_sub(RESERVE);
+    let free = free_bytes(pid);
     // Its stale pages are reused, except for those that it shares with its parent.
     let stale = procfs::own_bytes(pid.0).unwrap_or(0);
     (free + stale.saturating_sub(pagemap::estimate_inherited(pid.0).unwrap_or(stale))) >> 20

@@ -10,11 +10,12 @@ const INITIAL: Cost = Cost::new(0.1, 0.05);
 /// Between these ages, the shares rise from their minimum to their maximum.
 const YOUNG: Duration = Duration::from_secs(4);
 const MATURE: Duration = Duration::from_secs(10);
-/// The share of the job's remote CPU time. Each process has a fiftieth of its own time besides.
-const CPU_SHARE: f64 = 0.08;
+/// The share of the job's remote CPU time. A process spends its own share without asking, and takes
+/// that from here only with its next loan.
+const CPU_SHARE: f64 = 0.1;
 /// A job that waits, or computes at home, gains this share of its elapsed time, up to a limit.
 const ELAPSED_SHARE: f64 = 0.02;
-const MAX_FROM_ELAPSED: f64 = 2.0;
+const MAX_FROM_ELAPSED: f64 = 0.5;
 /// The share of the link's time.
 const MIN_LINK_SHARE: f64 = 0.05;
 const MAX_LINK_SHARE: f64 = 0.33;
@@ -119,8 +120,8 @@ mod tests {
     #[test]
     fn time_grows_with_the_workers_and_the_link_does_not() {
         let (few, many) = (total(4, 100), total(128, 100));
-        assert!((32.0..35.0).contains(&few.time), "{few:?}");
-        assert!((0.075..0.081).contains(&(many.time / 12_800.0)), "{many:?}");
+        assert!((40.0..43.0).contains(&few.time), "{few:?}");
+        assert!((0.095..0.101).contains(&(many.time / 12_800.0)), "{many:?}");
         assert!(few.link == many.link && (30.0..33.0).contains(&many.link));
     }
 

@@ -299,15 +299,22 @@ impl Reader {
             (_, len) if len > end - offset => return Err(damaged()),
             (SKIP, _) => {}
             (BLOCK, len) => self.add_block((offset, len as usize))?,
-            (address, len) => {
-                for at in (0..len).step_by(PAGE) {
-                    let page = (address & !(EXTENT | FROM_ZEROS)).wrapping_add(at);
-                    let source = Source::Record(lines(offset + at, !0));
-                    self.index.insert(page, source);
-                }
-            }
+            (address, len) => self.add_extent(address & !(EXTENT | FROM_ZEROS), len, offset),
         }
         Ok(HEADER as u64 + header.1)
+    }
+
+    /// The file has `len` bytes of whole pages at `offset`.
+    pub fn add_extent(&mut self, address: u64, len: u64, offset: u64) {
+        for at in (0..len).step_by(PAGE) {
+            let lines = Lines {
+                block: None,
+                offset: offset + at,
+                mask: !0,
+            };
+            self.index
+                .insert(address.wrapping_add(at), Source::Record(lines));
+        }
     }
 
     fn add_block(&mut self, block: Block) -> io::Result<()> {

@@ -7,6 +7,8 @@ use super::super::layout::{DATA, FRAME, STUB_SIZE, THREADS};
 pub(crate) const LOGGED: u64 = 1 << 63;
 /// With `LOGGED`: add the result to [`APPENDED`] instead.
 pub(crate) const COUNTED: u64 = 1 << 62;
+/// With `LOGGED`: append the request's last two arguments and its reply to the task log instead.
+pub(crate) const RECORDED: u64 = 1 << 61;
 
 /// Values of the stub's decision word: the process dies with its channel, or it can be recovered from
 /// its journal. A request with `PROGRAM` or `COMMIT` sets the first, and closes the journal.
@@ -38,6 +40,9 @@ pub(crate) const POINTS: u64 = FD + 88;
 /// 1 while a thread replaces its channel, for which it may raise `RLIMIT_NOFILE`.
 #[allow(dead_code, reason = "Rust 1.88 ignores uses in `const _`")]
 pub(crate) const LIMIT_LOCK: u64 = FD + 104;
+/// The file offset at which the task log ends, or `u64::MAX` if an entry could not be stored. Each point
+/// sets it to [`TASK_LOG`], except in the stubs up to 38ef7f4f, which keep no log.
+pub(crate) const TASK_LOG_END: u64 = FD + 112;
 
 /// The [`Forker`] of a fork since the last point, or 0. The child inherits it.
 pub(crate) const FORKER: u64 = FD + 120;
@@ -57,6 +62,7 @@ pub(crate) const REQUEUED: u64 = FD + 96;
 /// The journal is a sparse file. Its records follow a slot for each thread's reply.
 pub(crate) const FIRST_RECORD: u64 = 1 << 39;
 pub(crate) const MAX_REPLY: u64 = 64 << 20;
+pub(crate) const TASK_LOG: u64 = FIRST_RECORD - (1 << 30);
 
 /// The file offset of the reply of the stub at `base`.
 pub(crate) fn reply_offset(first: u64, base: u64) -> u64 {

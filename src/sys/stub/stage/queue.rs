@@ -167,7 +167,7 @@ fn read_message(
 }
 
 /// Watches the channel too, so that the deputy of a lost process neither keeps the lock nor takes a
-/// message.
+/// message. The recovered process repeats the transfer.
 fn await_message(machine: &impl Machine, fd: i32, deadline: &mut Deadline) -> Result<(), Status> {
     let poll = |fd, events| PollFd {
         fd,
@@ -178,7 +178,7 @@ fn await_message(machine: &impl Machine, fd: i32, deadline: &mut Deadline) -> Re
     let args = [&raw mut fds as u64, 2, deadline.time_left(), 0, 0, 0];
     match checked(machine.abortable(SYS_PPOLL, args))? {
         0 => Err(Status::TimedOut),
-        _ if fds[1].revents != 0 => Err(Status::Failed),
+        _ if fds[1].revents != 0 => Err(Status::Incomplete),
         _ => Ok(()),
     }
 }

@@ -2,10 +2,10 @@
 
 use core::sync::atomic::{AtomicU32, AtomicU64, Ordering::SeqCst};
 
-use super::super::layout::{ABORTED, UNDO_LEN};
+use super::super::layout::{ABORTED, STAGING, UNDO_LEN};
 use super::journal::*;
 use super::machine::syscall;
-use super::request::ACCESS_DONE;
+use super::request::{ACCESS_DONE, Header};
 
 const SYS_WRITE: u64 = 1;
 const SYS_OPEN: u64 = 2;
@@ -124,6 +124,7 @@ impl Base {
         first.word(TERMINAL).store(0, SeqCst);
         first.word(APPENDED).store(0, SeqCst);
         first.word(FORKER).store(0, SeqCst);
+        first.word(TASK_LOG_END).store(TASK_LOG, SeqCst);
         self.save_reply(ABORTED, 0, 0, LOGGED);
         if let list @ 1.. = first.word(UNDO).swap(0, SeqCst) {
             // SAFETY: nothing refers to the undo list any more.
@@ -139,10 +140,33 @@ impl Base {
                 .fetch_add(value.max(0) as u64, SeqCst);
             return;
         }
+        if flags & RECORDED != 0 {
+            return self.record(value, (output, len));
+        }
         let saved = self.write(0, (output, len), reply_offset(self.first().0, self.0));
         self.word(REPLY_VALUE).store(value as u64, SeqCst);
         self.word(REPLY_LEN)
             .store(saved.map_or(u64::MAX, |()| len), SeqCst);
+    }
+
+    /// Appends an entry to the task log. The host lets only one thread at a time do that.
+    fn record(self, value: i64, (output, len): (u64, u64)) {
+        let word = self.first().word(TASK_LOG_END);
+        let start = word.load(SeqCst);
+        if start == u64::MAX {
+            return;
+        }
+        // SAFETY: the header of the current request is there.
+        let args = unsafe { &*((self.0 + STAGING) as *const Header) }.args;
+        let header = [args[4], args[5], value as u64, len];
+        let header_len = size_of_val(&header) as u64;
+        let stored = self
+            .write(0, (&raw const header as u64, header_len), start)
+            .and_then(|()| self.write(0, (output, len), start + header_len));
+        word.store(
+            stored.map_or(u64::MAX, |()| start + header_len + len),
+            SeqCst,
+        );
     }
 
     /// Removes bytes that a file has lost from [`APPENDED`], unless some precede the last point.

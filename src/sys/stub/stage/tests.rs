@@ -166,7 +166,7 @@ fn nothing_is_read_for_a_lost_process_or_under_an_unknown_lock() {
         ..Native::default()
     };
     let read = queue.transfer(Transfer::READ);
-    assert_eq!(run(&lost, &mut [read], Status::Failed), b"");
+    assert_eq!(run(&lost, &mut [read], Status::Incomplete), b"");
     queue.lock[1].store(0, SeqCst);
     assert_eq!(run(&Native::default(), &mut [read], Status::Failed), b"");
     assert_eq!(queue.lock_word(), 1);

@@ -1,0 +1,454 @@
+//! Logs the requests of a pool's worker between recovery points, and replays them after a loss.
+//!
+//! The log is *open* while a replay from the last point could reach the present state, or could notice
+//! that it does not: each effect since then is in the log, and each input has a digest. Anything else
+//! closes it until the next point. A replay has no effect, and ends the process if it diverges.
+//!
+//! A child and a new program start without a log. So does the next host, except after a recovery.
+
+mod home_copy;
+mod input_set;
+mod inputs;
+mod recording;
+mod replay;
+mod requests;
+
+use std::collections::{HashMap, HashSet};
+use std::io;
+use std::time::{Duration, Instant};
+
+use self::inputs::{Digests, Input, Inputs, Lookup};
+use self::recording::Recording;
+pub use self::recording::is_recorded;
+use self::replay::{Divergence, Replay};
+use self::requests::Loggable;
+use super::Protection;
+use super::classify::{self, Need};
+use crate::guest::host::Syscall;
+use crate::guest::rollback;
+use crate::guest::shm::Use;
+use crate::guest::task::{Current, Task, Thread};
+use crate::image::store::journal::Mode;
+use crate::sys::abi;
+use crate::sys::ids::{Fd, Pid};
+use crate::sys::mem::word32;
+use crate::sys::regs::is_to_repeat;
+use crate::syscall::queue::{self, is_queue_call};
+use crate::syscall::traces::{self, Trace};
+use crate::syscall::{Forward, GuestMemory, fork, table};
+
+/// A worker may hash this many bytes of input, and gains more with each second of CPU time. That takes
+/// about a fortieth of a second. A syscall counts with the last figure.
+const MAX_HASHED: u64 = 512 << 20;
+const HASHED_PER_SECOND: f64 = 50e6;
+const HASHED_PER_SYSCALL: u64 = 4 << 10;
+
+#[derive(Default)]
+pub(super) struct TaskLog {
+    is_open: bool,
+    /// It has used a queue of the Python hook, or has shared memory, as their locks are. The inputs of
+    /// other processes are not worth their digests.
+    is_worker: bool,
+    inputs: Inputs,
+    /// The syscall of each thread whose reply is an input.
+    awaited: HashMap<Pid, (u64, Lookup)>,
+    /// What it has hashed beyond its earnings, and its CPU time when they were last subtracted.
+    hashed: u64,
+    hashed_cpu: Duration,
+    /// The fds that only the pool's library uses. Nothing depends on when a worker reads or closes them.
+    library_fds: HashSet<Fd>,
+    /// The pipes that the worker has created.
+    pipes: HashSet<Fd>,
+    /// The pipes and epoll instances that it has created since the point. The undo list closes them.
+    new_fds: HashSet<Fd>,
+    /// The ID of the last syscall other than a queue request that is to be logged.
+    candidate: Option<u64>,
+    /// The journal may hold pages for the last point, which the next one frees.
+    may_have_home_copy: bool,
+    recording: Recording,
+    replay: Option<Replay>,
+}
+
+/// The logged reply to a request.
+pub struct Reply {
+    pub value: i64,
+    pub output: Vec<u8>,
+}
+
+/// Ends a process whose replay has diverged. Returns the error with which its host is to stop.
+fn give_up(current: &mut Current, why: Divergence) -> io::Error {
+    rollback::abandon_replay(current, &why.to_string())
+}
+
+fn name_of(call: &Syscall) -> &'static str {
+    table::find(call.nr).map_or("an unknown syscall", |row| row.name)
+}
+
+impl TaskLog {
+    pub fn close(&mut self) {
+        self.is_open = false;
+    }
+
+    fn close_for(&mut self, task: &Task, cause: &str) {
+        if self.is_in_use() {
+            log::debug!(target: "mos::recovery", "process {}: {cause} closes the task log", task.home_pid());
+        }
+        self.close();
+    }
+
+    fn is_in_use(&self) -> bool {
+        self.is_open && self.is_worker
+    }
+
+    pub fn on_point(&mut self, current: &mut Current, mode: Mode) -> io::Result<()> {
+        self.open(current, mode);
+        if std::mem::take(&mut self.may_have_home_copy) {
+            home_copy::free(current)?;
+        }
+        self.recording.restart(current)
+    }
+
+    fn open(&mut self, task: &Task, mode: Mode) {
+        // A recovery would deliver a pending signal at another moment, and private files bypass the gate.
+        self.is_open = mode == Mode::Implied
+            && !task.image().seat.private
+            && !task.threads().iter().any(Thread::has_signals);
+        self.is_worker |= !task.forwarded_maps().is_empty();
+        (self.inputs, self.new_fds) = Default::default();
+    }
+
+    /// Call on arrival, if the deputy has a journal. The log ends at the offset `end` of that.
+    pub fn resume(
+        &mut self,
+        current: &mut Current,
+        (journal, end): (Fd, u64),
+        mode: Mode,
+    ) -> io::Result<()> {
+        self.may_have_home_copy = mode == Mode::Implied;
+        let Some(resumption) = replay::resumption(current, journal)? else {
+            return Ok(());
+        };
+        let (replay, len) = Replay::load(current, journal, end)?;
+        self.recording = Recording::resumed(&replay, len);
+        let has_results = replay.allowed_inputs().is_some();
+        if replay.requests().next().is_some() {
+            log::debug!(target: "mos::recovery", "process {}: replay of {} requests", current.home_pid(), replay.requests().count());
+            current.begin_replay();
+            (self.is_worker, self.replay) = (true, Some(replay));
+        } else if mode == Mode::Requested {
+            return Ok(());
+        }
+        current.on_point(resumption.needed_at_home, resumption.needs_pages);
+        if has_results {
+            current.on_logged_result();
+        }
+        self.open(current, mode);
+        Ok(())
+    }
+
+    /// Whether a syscall concerns only the worker and its children, and the log has room for it.
+    fn is_for_child(&self, current: &Current, call: &Syscall) -> bool {
+        let Some(fds) = requests::fds_of(&current.memory(), call) else {
+            return false;
+        };
+        if let Some(next) = self.replay.as_ref().and_then(|it| it.requests().next()) {
+            return next.label.kind == requests::kind_of(call, &fds);
+        }
+        // A replay would repeat an earlier syscall on the fd, which may be closed by then.
+        let is_own = |fd: &Fd| {
+            (self.pipes.contains(fd) || self.library_fds.contains(fd))
+                && !self.inputs.has_used(*fd)
+                && !rollback::closes(current, *fd)
+        };
+        fds.iter().all(is_own) && self.recording.has_room_for_syscall() && self.may_append(current)
+    }
+
+    /// A recovery would give the reply to another thread's request, or a signal, to the wrong task.
+    fn may_append(&self, current: &Current) -> bool {
+        let is_settled = |it: &Thread| it.has_idle_deputy() && !it.has_signals();
+        self.is_in_use()
+            && current.has_point()
+            && current.threads().iter().all(is_settled)
+            && !rollback::has_signals(current)
+            && !current.was_woken()
+            && !current.is_in_vfork()
+            && !current.inbox().has_vfork_exited()
+    }
+
+    fn on_input(&mut self, current: &mut Current, digests: Digests) -> io::Result<()> {
+        match self.replay.as_ref().and_then(Replay::allowed_inputs) {
+            Some(allowed) if digests.values.iter().all(|it| allowed.has_digest(*it)) => {}
+            Some(_) => {
+                let name = match &digests.path[..] {
+                    [] => "an open file".into(),
+                    path => format!("{:?}", String::from_utf8_lossy(path)),
+                };
+                return Err(give_up(current, Divergence::Input(name)));
+            }
+            None => self.recording.add_inputs(&digests),
+        }
+        if self.replay.is_none() {
+            self.hashed += digests.bytes + HASHED_PER_SYSCALL;
+        }
+        Ok(())
+    }
+
+    /// The program has learned something that has no digest.
+    fn on_unknown_input(&mut self, current: &mut Current, cause: &str) -> io::Result<()> {
+        self.close_for(current, cause);
+        match self.replay.as_ref().and_then(Replay::allowed_inputs) {
+            Some(_) => Err(give_up(current, Divergence::Behaviour)),
+            None => Ok(()),
+        }
+    }
+
+    /// `cpu` is the process's CPU time.
+    fn may_hash(&mut self, cpu: Duration) -> bool {
+        let computed = cpu.saturating_sub(std::mem::replace(&mut self.hashed_cpu, cpu));
+        self.hashed =
+            (self.hashed).saturating_sub((computed.as_secs_f64() * HASHED_PER_SECOND) as u64);
+        self.is_worker && self.hashed < MAX_HASHED
+    }
+}
+
+impl Protection {
+    /// Serves the calls of the hook that need no request. Returns whether a point would open the log.
+    pub fn on_queue_call(&mut self, current: &Current, call: &Syscall) -> bool {
+        let (log, declared) = (
+            &mut self.task_log,
+            queue::declared_fds(&call.args, &current.memory()),
+        );
+        log.library_fds.extend(declared.iter().copied().map(Fd));
+        let is_new = !std::mem::replace(&mut log.is_worker, true);
+        is_new
+            && !declared.is_empty()
+            && !log.is_open
+            && current.has_point()
+            && self.mode() == Mode::Implied
+    }
+
+    /// What precedes a syscall if the log makes a difference. A worker may be too large for a point by
+    /// the time that it runs a command, or that a library creates its threads.
+    pub(super) fn classify_for_log(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+    ) -> io::Result<Option<Need>> {
+        let log = &mut self.task_log;
+        if matches!(traces::trace(call.nr, &call.args), Trace::Position(fd) if log.new_fds.contains(&Fd(fd)))
+        {
+            // It may block, and a point waits for the requests that the undo list reverses.
+            return Ok(Some(Need::Log));
+        }
+        if !log.is_in_use() {
+            return Ok(None);
+        }
+        if log.is_for_child(current, call) {
+            log.candidate = Some(call.id());
+            return Ok(Some(Need::Log));
+        }
+        // A recovery removes new threads. No old one has ended, or the log would be closed.
+        let is_undone = match call.nr {
+            abi::SYS_CLONE | abi::SYS_CLONE3 => fork::parse(call.nr, &call.args, &current.memory())
+                .is_ok_and(|it| it.flags & fork::CLONE_THREAD != 0),
+            nr if classify::creates_private_fds(nr) => {
+                self.before_open(current)?;
+                current.may_batch_opens() && !classify::may_allocate_fd(current)
+            }
+            _ => false,
+        };
+        Ok(is_undone.then_some(Need::Nothing))
+    }
+
+    /// Call when a syscall has passed the gate, after any point that `need` asks for.
+    pub fn after_gate(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        usage: Use,
+        need: &Need,
+    ) -> io::Result<()> {
+        let log = &mut self.task_log;
+        let is_unanswered = log
+            .awaited
+            .remove(&call.tid())
+            .is_some_and(|(id, _)| id != call.id());
+        if !log.is_open && log.replay.is_none() {
+            return Ok(());
+        }
+        let ends = call.is_exec() || matches!(call.nr, abi::SYS_EXIT | abi::SYS_EXIT_GROUP);
+        let has_effect = match need {
+            _ if is_queue_call(call.nr, &call.args) || log.candidate == Some(call.id()) => {
+                return Ok(());
+            }
+            Need::Nothing | Need::Open | Need::Point((0, 0)) => ends,
+            // It is classified before its request.
+            Need::Log => !matches!(call.nr, abi::SYS_OPEN | abi::SYS_OPENAT),
+            Need::Point(_) | Need::Home(_) | Need::Commit(_) | Need::Exit => true,
+        };
+        if has_effect {
+            return self.before_unlogged_effect(current, call);
+        }
+        match Input::of(call) {
+            _ if is_unanswered || usage != Use::None => {
+                log.on_unknown_input(current, name_of(call))
+            }
+            Input::None => Ok(()),
+            Input::Unknown => log.on_unknown_input(current, name_of(call)),
+            _ if !log.may_hash(self.cpu) => log.on_unknown_input(current, name_of(call)),
+            Input::Mapping => match log.inputs.of_mapping(current, call)? {
+                Some(digests) => log.on_input(current, digests),
+                None => Ok(()),
+            },
+            Input::Reply(lookup) => {
+                log.awaited.insert(call.tid(), (call.id(), lookup));
+                Ok(())
+            }
+        }
+    }
+
+    /// Call before an effect that has a point of its own, or an output that may do without.
+    pub fn before_unlogged_effect(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+    ) -> io::Result<()> {
+        self.task_log.awaited.remove(&current.tid());
+        self.task_log.close_for(current, name_of(call));
+        match current.is_replaying() {
+            true => Err(give_up(current, Divergence::Behaviour)),
+            false => Ok(()),
+        }
+    }
+
+    /// Call before a load from shared memory.
+    pub fn before_load(&mut self, current: &mut Current) -> io::Result<()> {
+        self.task_log.on_unknown_input(current, "shared memory")
+    }
+
+    /// Call before the program gets the result of a syscall.
+    pub fn before_result(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        result: i64,
+    ) -> io::Result<()> {
+        let awaited = self.task_log.awaited.remove(&call.tid());
+        if is_to_repeat(result) {
+            return Ok(());
+        }
+        if result >= 0 {
+            self.track_fds(current, call, result)?;
+        }
+        let log = &mut self.task_log;
+        let Some((_, lookup)) = awaited.filter(|_| log.is_open || log.replay.is_some()) else {
+            return Ok(());
+        };
+        let logged = log.replay.as_ref().and_then(Replay::allowed_inputs);
+        match (log.inputs).of_reply(&current.memory(), (call, lookup), result, logged) {
+            Ok(digests) => log.on_input(current, digests),
+            Err(_) => log.on_unknown_input(current, name_of(call)),
+        }
+    }
+
+    fn track_fds(&mut self, current: &mut Current, call: &Syscall, result: i64) -> io::Result<()> {
+        let (is_undone, log) = (
+            current.has_journal() && !self.logs(current, call),
+            &mut self.task_log,
+        );
+        let created = match call.nr {
+            abi::SYS_WAIT4 | abi::SYS_WAITID => {
+                self.account.activity.on_wait_for_child();
+                return Ok(());
+            }
+            _ if !log.is_worker => return Ok(()),
+            abi::SYS_CLOSE => {
+                for fds in [&mut log.pipes, &mut log.library_fds, &mut log.new_fds] {
+                    fds.remove(&call.fd());
+                }
+                // The file cache may use that fd now.
+                return match log.candidate == Some(call.id()) && current.may_batch_opens() {
+                    true => rollback::after_open(current, call.fd()),
+                    false => Ok(()),
+                };
+            }
+            abi::SYS_PIPE | abi::SYS_PIPE2 => {
+                let ends = current
+                    .memory()
+                    .read_vec(call.args[0], 8)
+                    .unwrap_or_default();
+                let ends = Vec::from_iter(ends.chunks(4).map(|it| Fd(word32(it, 0) as i32)));
+                log.pipes.extend(&ends);
+                ends
+            }
+            nr if classify::creates_private_fds(nr) => vec![Fd(result as i32)],
+            _ => return Ok(()),
+        };
+        for fd in created.into_iter().filter(|_| is_undone) {
+            log.new_fds.insert(fd);
+            rollback::after_open(current, fd)?;
+        }
+        Ok(())
+    }
+
+    pub fn has_open_task_log(&self, task: &Task) -> bool {
+        self.task_log.is_in_use() && task.has_point()
+    }
+
+    /// Whether the undo list has fds that the next host would take for files.
+    pub fn has_new_private_fds(&self) -> bool {
+        !self.task_log.new_fds.is_empty()
+    }
+
+    /// Answers a request with an effect during a replay.
+    pub fn replay(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        forward: &Forward,
+    ) -> io::Result<Reply> {
+        let request = Loggable::of(&current.memory(), call, forward);
+        let expected = (request.zip(self.task_log.replay.as_mut()))
+            .ok_or(Divergence::Behaviour)
+            .and_then(|(request, replay)| {
+                replay.answer(request.kind, requests::digest(call, forward))
+            })
+            .map_err(|why| give_up(current, why))?;
+        if let Some(fd) = expected.closed_fd() {
+            current.close_at_home(fd)?;
+        }
+        Ok(Reply {
+            value: expected.value,
+            output: expected.output,
+        })
+    }
+
+    /// Call after the program has got a result. Returns true if that has ended the replay.
+    pub fn finish_replay(&mut self, task: &mut Task) -> bool {
+        let finished = (self.task_log.replay).take_if(|it| it.requests().next().is_none());
+        if finished.is_some() {
+            log::debug!(target: "mos::recovery", "process {}: end of the replay", task.home_pid());
+            self.task_log.recording.on_reply(0);
+            task.end_replay();
+        }
+        finished.is_some()
+    }
+
+    /// Call at the deadline of a replay.
+    pub fn check_replay(&mut self, task: &mut Task) -> io::Result<()> {
+        match (self
+            .task_log
+            .replay
+            .as_mut()
+            .filter(|it| it.deadline() <= Instant::now()))
+        .map(|it| it.check_duration(task))
+        {
+            Some(Err(why)) => Err(rollback::abandon_blocked_replay(task, &why.to_string())),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn replay_deadline(&self) -> Option<Instant> {
+        self.task_log.replay.as_ref().map(Replay::deadline)
+    }
+}

@@ -1,0 +1,338 @@
+"""tasks.py CASE [START_METHOD]: kills the hosts while a pool's only worker is remote, and checks its results.
+
+Needs `mosrun --workers -L -h`, and the command that kills the hosts in $NODE_DIES.
+"""
+
+import concurrent.futures
+import hashlib
+import mmap
+import multiprocessing
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+
+state = hashlib.sha256()
+signals = []
+memory = bytearray()
+
+
+def wait_until(condition, *args):
+    while not condition(*args):
+        time.sleep(0.02)
+
+
+def node_of(pid):
+    rows = [
+        it.split() for it in subprocess.check_output(["mosps"], text=True).splitlines()
+    ]
+    return next((it[2] for it in rows if it[0] == str(pid)), None)
+
+
+def node_dies():
+    subprocess.run(os.environ["NODE_DIES"], shell=True, check=True)
+
+
+def move(pid):
+    subprocess.run(
+        ["mosmigrate", "--wait", str(pid), "2"], check=True, stdout=subprocess.DEVNULL
+    )
+
+
+def remote_pool():
+    pool = multiprocessing.Pool(1)
+    move(pool.apply(os.getpid))
+    return pool
+
+
+def step(data):
+    """Its result depends on all earlier steps of the process."""
+    state.update(repr(data).encode())
+    return state.hexdigest()
+
+
+def check_steps(pool, count):
+    assert pool.map(step, range(count), 1) == list(map(step, range(count)))
+
+
+def burst():
+    with remote_pool() as pool:
+        worker = pool.apply(os.getpid)
+        check_steps(pool, 200)
+        for number, result in enumerate(pool.imap(step, range(1000))):
+            assert result == step(number)
+            if number == 20:
+                node_dies()
+        assert pool.apply(os.getpid) == worker
+        print(node_of(worker))
+
+
+def twice():
+    with remote_pool() as pool:
+        for _ in range(2):
+            check_steps(pool, 100)
+            node_dies()
+        check_steps(pool, 100)
+
+
+def executor():
+    with concurrent.futures.ProcessPoolExecutor(1) as pool:
+        move(pool.submit(os.getpid).result())
+        for _ in range(2):
+            assert list(pool.map(step, range(100))) == list(map(step, range(100)))
+            if node_of(pool.submit(os.getpid).result()) == "2":
+                node_dies()
+
+
+def read_inputs(name):
+    import fractions
+
+    for volatile in ["/proc/stat", "/proc/uptime", "/dev/urandom"]:
+        with open(volatile, "rb") as file:
+            file.read(100)
+    with open(name) as file:
+        return step(
+            [file.read(), sorted(os.listdir("inputs")), fractions.Fraction(1, 3)]
+        )
+
+
+def read_length(name):
+    with open(name) as file:
+        return step(len(file.read()))
+
+
+def write(name, text):
+    with open(name, "w") as file:
+        file.write(text)
+
+
+def reading(task, between):
+    os.makedirs("inputs", exist_ok=True)
+    write("inputs/data", "old")
+    with remote_pool() as pool:
+        assert pool.apply(task, ["inputs/data"]) == task("inputs/data")
+        between()
+        node_dies()
+        check_steps(pool, 3)
+
+
+def inputs():
+    reading(read_inputs, lambda: None)
+
+
+def changed_file():
+    """The repeated task would have the same result."""
+    reading(read_length, lambda: write("inputs/data", "new"))
+
+
+def changed_directory():
+    reading(read_inputs, lambda: write("inputs/further", ""))
+
+
+def note_mapped_byte():
+    step(memory[0])
+
+
+def mapped(is_used_again):
+    """No result shows the file's old contents before the loss."""
+    global memory
+    write("mapped", "a" * 100_000)
+    with open("mapped") as file:
+        memory = mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)
+    with remote_pool() as pool:
+        pool.apply(note_mapped_byte)
+        note_mapped_byte()
+        with open("mapped", "r+") as file:
+            file.write("b")
+        if is_used_again:
+            pool.apply(note_mapped_byte)
+            note_mapped_byte()
+        subprocess.run(
+            os.environ["NODE_DIES"], shell=True, check=False, stderr=subprocess.DEVNULL
+        )
+        check_steps(pool, 3)
+
+
+def changed_mapping():
+    mapped(False)
+
+
+def reused_mapping():
+    mapped(True)
+
+
+def note_shared_value():
+    step(memory.value)
+
+
+def changed_shared_memory():
+    global memory
+    memory = multiprocessing.RawValue("i", 1)
+    with remote_pool() as pool:
+        pool.apply(note_shared_value)
+        note_shared_value()
+        memory.value = 2
+        node_dies()
+        check_steps(pool, 3)
+
+
+def note_time(name):
+    step(os.stat(name).st_mtime_ns)
+
+
+def touched_directory():
+    """No result shows the time before the loss."""
+    os.mkdir("touched")
+    with remote_pool() as pool:
+        pool.apply(note_time, ["touched"])
+        note_time("touched")
+        os.utime("touched", (1, 1))
+        node_dies()
+        check_steps(pool, 3)
+
+
+def random_step():
+    data = os.urandom(8)
+    step(data)
+    return data
+
+
+def irreproducible():
+    with remote_pool() as pool:
+        step(pool.apply(random_step))
+        node_dies()
+        check_steps(pool, 3)
+
+
+def late_effect(deadline):
+    if time.time() > deadline:
+        os.mkdir("effect")
+
+
+def new_effect():
+    with remote_pool() as pool:
+        deadline = time.time() + 2
+        pool.apply(late_effect, [deadline])
+        assert time.time() < deadline
+        wait_until(lambda: time.time() > deadline)
+        node_dies()
+        check_steps(pool, 3)
+
+
+def rewrite(number):
+    global memory
+    memory = bytearray([number]) * (100 << 20)
+    return step(number)
+
+
+def last_byte():
+    return memory[-1]
+
+
+def large():
+    with remote_pool() as pool:
+        assert pool.map(rewrite, range(4), 1) == list(map(step, range(4)))
+        node_dies()
+        assert pool.apply(last_byte) == 3
+
+
+def count_up():
+    memory[::4096] = bytes([memory[0] + 1]) * (len(memory) // 4096)
+    return memory[0], sum(memory[1::4096])
+
+
+def resident_mb(pid):
+    with open(f"/proc/{pid}/statm") as file:
+        return int(file.read().split()[1]) >> 8
+
+
+def discarded():
+    """Home discards its copy of a large worker, which the last point needs."""
+    with multiprocessing.Pool(1) as pool:
+        worker = pool.apply(os.getpid)
+        pool.apply(rewrite, [1])
+        move(worker)
+        assert pool.apply(count_up) == (2, 25600)
+        wait_until(lambda: resident_mb(worker) < 50)
+        for count in 3, 4:
+            node_dies()
+            assert pool.apply(count_up) == (count, 25600)
+
+
+def handle_signals():
+    signal.signal(signal.SIGUSR1, lambda *_: signals.append(step("signal")))
+
+
+def count_signals():
+    return len(signals)
+
+
+def signalled():
+    """The signal must come after the repeated tasks."""
+    with multiprocessing.Pool(1, handle_signals) as pool:
+        worker = pool.apply(os.getpid)
+        move(worker)
+        check_steps(pool, 300)
+        node_dies()
+        os.kill(worker, signal.SIGUSR1)
+        wait_until(pool.apply, count_signals)
+        step("signal")
+        check_steps(pool, 3)
+
+
+def threaded_step(data):
+    results = []
+    thread = threading.Thread(
+        target=lambda: (results.append(step(data)), time.sleep(600)), daemon=True
+    )
+    thread.start()
+    wait_until(len, results)
+    return results[0]
+
+
+def threads():
+    with remote_pool() as pool:
+        assert pool.map(threaded_step, range(3), 1) == list(map(step, range(3)))
+        node_dies()
+        check_steps(pool, 3)
+
+
+def run_command(script):
+    return step(
+        subprocess.run(
+            script, shell=True, capture_output=True, input=b"in", check=True
+        ).stdout
+    )
+
+
+def command():
+    with remote_pool() as pool:
+        assert pool.apply(run_command, ["echo ran >>commands; cat"]) == step(b"in")
+        node_dies()
+        check_steps(pool, 3)
+    with open("commands") as file:
+        assert file.read() == "ran\n"
+
+
+def running_command():
+    os.mkfifo("rest")
+    with remote_pool() as pool:
+        result = pool.apply_async(
+            run_command, ["echo $$ >child.new; mv child.new child; exec cat - rest"]
+        )
+        wait_until(os.path.exists, "child")
+        with open("child") as child, open("rest", "w") as rest:
+            subprocess.run(
+                ["mosmigrate", "--wait", child.read().strip(), "home"], check=True
+            )
+            node_dies()
+            rest.write("out")
+        assert result.get() == step(b"inout")
+
+
+if __name__ == "__main__":
+    multiprocessing.set_start_method(sys.argv[2] if len(sys.argv) > 2 else "fork")
+    globals()[sys.argv[1]]()
+    print("ok")
