@@ -143,6 +143,7 @@ impl Account {
                 (self.budget.shortfall(Instant::now(), need)).is_some_and(|it| it.time > 0.0);
             self.budget
                 .on_activity(self.activity.take(current, is_short)?);
+            self.budget.draw_on_waits(need);
         }
         let Some(shortfall) = self.budget.shortfall(Instant::now(), need) else {
             return Ok(true);

@@ -16,6 +16,8 @@ use crate::wire::warden::{self, Subject};
 /// process that is short of credit, and at most this often.
 const WAIT_INTERVAL: Duration = Duration::from_millis(50);
 const CHILDREN_INTERVAL: Duration = Duration::from_secs(1);
+/// A longer request to a queue shows that the pool has no task, and not that home is busy.
+const MIN_IDLE: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub struct ActivityMeter {
@@ -45,7 +47,9 @@ impl ActivityMeter {
     }
 
     pub fn on_queue_request(&mut self, duration: Duration) {
-        self.queued += duration;
+        if duration < MIN_IDLE {
+            self.queued += duration;
+        }
     }
 
     pub fn on_wait_for_child(&mut self) {

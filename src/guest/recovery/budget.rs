@@ -62,7 +62,7 @@ pub struct Activity {
     pub cpu: Duration,
     /// The CPU time of the children that it has waited for.
     pub children: Duration,
-    /// In requests to a pool's queues. The more workers compete for home, the longer these take.
+    /// In short requests to a pool's queues. The more workers compete for home, the longer these take.
     pub queued: Duration,
     /// In any other wait, except for a CPU.
     pub waited: Duration,
@@ -81,6 +81,8 @@ pub struct Budget {
     link: Link,
     /// Seconds that it has earned by computing, and that the job's credit includes too.
     undeclared: f64,
+    /// Seconds that it has earned by waiting since its last point, beyond the allowance.
+    for_next_point: f64,
     /// The time of the longest point, and of a usual one with little new memory.
     longest: f64,
     usual: Option<f64>,
@@ -98,6 +100,7 @@ impl Budget {
             has_task_credit: false,
             link: Link::default(),
             undeclared: 0.0,
+            for_next_point: 0.0,
             longest: 0.0,
             usual: None,
         }
@@ -175,7 +178,10 @@ impl Budget {
         let reserve = self.reserve(1).time;
         let allowance = reserve + MIN_ALLOWANCE.max(ALLOWANCE_POINTS * self.usual_time());
         self.add_credit(WAIT_SHARE * activity.queued.as_secs_f64(), reserve);
-        self.add_credit(WAIT_SHARE * activity.waited.as_secs_f64(), allowance);
+        let from_waits = WAIT_SHARE * activity.waited.as_secs_f64();
+        let unbounded = self.credit.time + from_waits;
+        self.add_credit(from_waits, allowance);
+        self.for_next_point = MAX_CREDIT.min(self.for_next_point + unbounded - self.credit.time);
         let computed = activity.cpu + activity.children;
         self.add_credit(CPU_SHARE * computed.as_secs_f64(), MAX_CREDIT);
         self.undeclared =
@@ -191,6 +197,16 @@ impl Budget {
             Mode::Implied => Cost::new(need.time - self.credit.time, 0.0),
         };
         Some(missing.max(Cost::ZERO)).filter(|it| *it != Cost::ZERO)
+    }
+
+    /// A point that exceeds the allowance must fit after a long enough wait, or a process that hardly
+    /// computes would never get one.
+    pub fn draw_on_waits(&mut self, need: Cost) {
+        let missing = need.time - self.credit.time;
+        if (0.0..=self.for_next_point).contains(&missing) {
+            self.for_next_point -= missing;
+            self.credit.time = need.time;
+        }
     }
 
     /// For how long a thread would have to compute in order to pay for `need`.
@@ -246,6 +262,7 @@ impl Budget {
 
     pub fn on_point(&mut self, cost: Cost, pending: Pending) {
         self.longest = self.longest.max(cost.time);
+        self.for_next_point = 0.0;
         if pending.new < LARGE_BYTES {
             let usual = self.usual.unwrap_or(cost.time);
             self.usual = Some(0.75 * usual + 0.25 * cost.time);
@@ -365,6 +382,31 @@ mod tests {
         assert!((waited(ms(100)) - 0.002).abs() < 1e-9);
         assert_eq!(waited(hour), reserve + MIN_ALLOWANCE);
         assert_eq!(queued(hour), reserve);
+    }
+
+    #[test]
+    fn a_long_wait_pays_for_one_point_that_exceeds_the_allowance() {
+        let mut budget = Budget::new(Mode::Implied, Instant::now());
+        let (now, point) = (budget.since, Cost::new(0.3, 0.0));
+        let fits_after = |budget: &mut Budget, waited| {
+            budget.on_activity(Activity {
+                waited,
+                ..Activity::default()
+            });
+            budget.draw_on_waits(point);
+            budget.shortfall(now, point).is_none()
+        };
+        assert!(!fits_after(&mut budget, ms(10_000)));
+        assert!(fits_after(&mut budget, ms(3_600_000)));
+        budget.charge(now, point);
+        budget.on_point(
+            point,
+            Pending {
+                new: 1 << 20,
+                changed: 0,
+            },
+        );
+        assert!(!fits_after(&mut budget, ms(10_000)));
     }
 
     #[test]
