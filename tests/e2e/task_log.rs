@@ -63,6 +63,11 @@ fn tasks_may_read_files_create_threads_and_rewrite_much_memory() {
 }
 
 #[test]
+fn threads_repeat_their_requests_in_the_logged_order() {
+    with_only_required_points("survives interleaved -L");
+}
+
+#[test]
 fn a_log_outlasts_the_copy_of_the_memory_at_home() {
     with_only_required_points(
         r#"

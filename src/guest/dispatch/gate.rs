@@ -6,7 +6,7 @@ use std::io;
 use crate::guest::host::Syscall;
 use crate::guest::recovery::{self, Need, Output, Priority, Purpose};
 use crate::guest::shm::{self, Logging, Use};
-use crate::guest::task::{Action, ThreadIndex};
+use crate::guest::task::{Action, ThreadIndex, Wait};
 use crate::guest::{Guest, rollback};
 use crate::image::store::journal::{Effect, Mode};
 use crate::sys::abi;
@@ -74,6 +74,9 @@ impl Guest {
             protection.on_unprotected_syscall(current, call);
             return Ok(None);
         };
+        if protection.is_effect_early(current, call, &need) {
+            return Ok(Some(Action::Block(Wait::Lease)));
+        }
         match need {
             Need::Nothing => {}
             Need::Open => protection.before_open(current)?,

@@ -7,7 +7,7 @@ use std::time::Instant;
 use crate::guest::control::copies;
 use crate::guest::host::Syscall;
 use crate::guest::task::{
-    Action, Ending, ExecBy, Forwarded, Phase, Progress, ThreadIndex, may_kill,
+    Action, Ending, ExecBy, Forwarded, Phase, Progress, ThreadIndex, Wait, may_kill,
 };
 use crate::guest::{Guest, forward, lifecycle, rollback};
 use crate::migrate::deputy::StubFrame;
@@ -69,7 +69,11 @@ impl Guest {
     ) -> io::Result<Action> {
         let current = &mut self.task.current(index);
         let protection = self.protection.as_mut().expect("it has a log");
+        if protection.is_request_early(current, call, forward) {
+            return Ok(Action::Block(Wait::Lease));
+        }
         let reply = protection.replay(current, call, forward)?;
+        current.retry_blocked(|wait| matches!(wait, Wait::Lease));
         self.fs.before_forward(current, call);
         let sent = Forwarded {
             call: *call,

@@ -60,7 +60,7 @@ pub struct Sleep {
 #[derive(Clone, Copy)]
 pub enum Wait {
     Sleep(Sleep),
-    /// Unused, but part of the published library.
+    /// In a replay, until another thread has repeated its request. The name is part of the published library.
     Lease,
     Mailbox {
         restart: i64,

@@ -299,6 +299,34 @@ def threads():
         check_steps(pool, 3)
 
 
+def put_from_two_threads(deadline):
+    """The thread is first before the deadline, and last in a replay."""
+    is_replay, done = time.time() > deadline, []
+
+    def put():
+        time.sleep(0.5 * is_replay)
+        done.append(memory[0].put("thread"))
+        time.sleep(600)
+
+    threading.Thread(target=put, daemon=True).start()
+    wait_until(lambda: is_replay or done)
+    memory[1].put("main")
+    wait_until(len, done)
+
+
+def interleaved():
+    global memory
+    memory = [multiprocessing.SimpleQueue() for _ in range(2)]
+    with remote_pool() as pool:
+        deadline = time.time() + 2
+        pool.apply(put_from_two_threads, [deadline])
+        wait_until(lambda: time.time() > deadline)
+        node_dies()
+        check_steps(pool, 3)
+    assert [it.get() for it in memory] == ["thread", "main"]
+    assert all(it.empty() for it in memory)
+
+
 def run_command(script):
     return step(
         subprocess.run(

@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 use self::inputs::{Digests, Input, Inputs, Lookup};
 use self::recording::Recording;
 pub use self::recording::is_recorded;
-use self::replay::{Divergence, Replay};
-use self::requests::Loggable;
+use self::replay::{Divergence, Expected, Replay};
+use self::requests::{Loggable, Signature};
 use super::Protection;
 use super::classify::{self, Need};
 use crate::guest::host::Syscall;
@@ -84,7 +84,28 @@ fn name_of(call: &Syscall) -> &'static str {
     table::find(call.nr).map_or("an unknown syscall", |row| row.name)
 }
 
+fn has_effect(call: &Syscall, need: &Need) -> bool {
+    match need {
+        Need::Nothing | Need::Open | Need::Point((0, 0)) => {
+            call.is_exec() || matches!(call.nr, abi::SYS_EXIT | abi::SYS_EXIT_GROUP)
+        }
+        // It is classified before its request.
+        Need::Log => !matches!(call.nr, abi::SYS_OPEN | abi::SYS_OPENAT),
+        Need::Point(_) | Need::Home(_) | Need::Commit(_) | Need::Exit => true,
+    }
+}
+
 impl TaskLog {
+    fn is_loggable(&self, call: &Syscall) -> bool {
+        is_queue_call(call.nr, &call.args) || self.candidate == Some(call.id())
+    }
+
+    /// The next request of a replay, if another thread has made it.
+    fn next_of_other_thread(&self, current: &Current) -> Option<&Expected> {
+        let next = self.replay.as_ref()?.requests().next()?;
+        (next.signature.thread != requests::thread_position(current)).then_some(next)
+    }
+
     pub fn close(&mut self) {
         self.is_open = false;
     }
@@ -276,17 +297,9 @@ impl Protection {
         if !log.is_open && log.replay.is_none() {
             return Ok(());
         }
-        let ends = call.is_exec() || matches!(call.nr, abi::SYS_EXIT | abi::SYS_EXIT_GROUP);
-        let has_effect = match need {
-            _ if is_queue_call(call.nr, &call.args) || log.candidate == Some(call.id()) => {
-                return Ok(());
-            }
-            Need::Nothing | Need::Open | Need::Point((0, 0)) => ends,
-            // It is classified before its request.
-            Need::Log => !matches!(call.nr, abi::SYS_OPEN | abi::SYS_OPENAT),
-            Need::Point(_) | Need::Home(_) | Need::Commit(_) | Need::Exit => true,
-        };
-        if has_effect {
+        if log.is_loggable(call) {
+            return Ok(());
+        } else if has_effect(call, need) {
             return self.before_unlogged_effect(current, call);
         }
         match Input::of(call) {
@@ -400,6 +413,26 @@ impl Protection {
         !self.task_log.new_fds.is_empty()
     }
 
+    /// Whether a syscall that would end a replay must wait for the request of another thread. Threads
+    /// need not be scheduled as they were.
+    pub fn is_effect_early(&self, current: &Current, call: &Syscall, need: &Need) -> bool {
+        let log = &self.task_log;
+        log.next_of_other_thread(current).is_some()
+            && !log.is_loggable(call)
+            && (has_effect(call, need) || matches!(need, Need::Point(_)))
+    }
+
+    /// The same for a request.
+    pub fn is_request_early(&self, current: &Current, call: &Syscall, forward: &Forward) -> bool {
+        self.task_log
+            .next_of_other_thread(current)
+            .is_some_and(|next| {
+                let digest = Signature::of(current, call, forward).digest;
+                !Loggable::of(&current.memory(), call, forward)
+                    .is_some_and(|it| next.matches(it.kind, digest))
+            })
+    }
+
     /// Answers a request with an effect during a replay.
     pub fn replay(
         &mut self,
@@ -411,7 +444,7 @@ impl Protection {
         let expected = (request.zip(self.task_log.replay.as_mut()))
             .ok_or(Divergence::Behaviour)
             .and_then(|(request, replay)| {
-                replay.answer(request.kind, requests::digest(call, forward))
+                replay.answer(request.kind, Signature::of(current, call, forward).digest)
             })
             .map_err(|why| give_up(current, why))?;
         if let Some(fd) = expected.closed_fd() {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::input_set::InputSet;
 use super::inputs::Digests;
 use super::replay::Replay;
-use super::requests::{self, Loggable};
+use super::requests::{Loggable, Signature};
 use crate::guest::host::Syscall;
 use crate::guest::recovery::budget::MAX_CREDIT;
 use crate::guest::recovery::{Priority, Protection, journal};
@@ -178,7 +178,10 @@ impl Recording {
         kind: Kind,
         is_checked: bool,
     ) -> io::Result<()> {
-        let (digest, work) = (requests::digest(call, forward), self.replied_at.elapsed());
+        let (signature, work) = (
+            Signature::of(current, call, forward),
+            self.replied_at.elapsed(),
+        );
         let mut inputs = match is_checked {
             true => std::mem::take(&mut self.contents.inputs).encode(),
             false => Vec::new(),
@@ -202,7 +205,7 @@ impl Recording {
             is_checked,
             seconds,
         }
-        .attach(&mut forward.request, digest);
+        .attach(&mut forward.request, signature.pack());
         self.contents.work += work;
         self.contents.syscalls += u32::from(!is_queue);
         if is_checked {
@@ -246,8 +249,7 @@ impl Protection {
         forward: &Forward,
     ) -> Option<(Kind, bool)> {
         let log = &self.task_log;
-        let is_candidate = is_queue_call(call.nr, &call.args) || log.candidate == Some(call.id());
-        if !is_candidate || !log.may_append(current) {
+        if !log.is_loggable(call) || !log.may_append(current) {
             return None;
         }
         let request = Loggable::of(&current.memory(), call, forward)?;

@@ -5,6 +5,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use super::input_set::InputSet;
+use super::requests::Signature;
 use crate::guest::forward::is_interruption;
 use crate::guest::task::{Current, Task, padded};
 use crate::image::format::calls::Calls;
@@ -40,7 +41,7 @@ pub enum Divergence {
 /// A request that the program has yet to repeat.
 pub struct Expected {
     pub label: Label,
-    pub digest: u64,
+    pub signature: Signature,
     pub value: i64,
     pub output: Vec<u8>,
     /// If it is checked, the inputs since the previous checked one.
@@ -85,7 +86,7 @@ impl Replay {
                     seconds: std::mem::take(&mut seconds),
                     ..entry.label
                 },
-                digest: entry.digest,
+                signature: Signature::unpack(entry.digest),
                 value: entry.value,
                 output,
                 inputs: match entry.label.is_checked {
@@ -132,7 +133,7 @@ impl Replay {
     pub fn answer(&mut self, kind: Kind, digest: u64) -> Result<Expected, Divergence> {
         self.spent = Duration::ZERO;
         match self.expected.pop_front() {
-            Some(next) if next.label.kind == kind && next.digest == digest => Ok(next),
+            Some(next) if next.matches(kind, digest) => Ok(next),
             Some(next) if next.label.kind == kind && matches!(kind, Kind::Queue { .. }) => {
                 Err(Divergence::Result)
             }
@@ -164,6 +165,10 @@ impl Replay {
 }
 
 impl Expected {
+    pub fn matches(&self, kind: Kind, digest: u64) -> bool {
+        self.label.kind == kind && self.signature.digest == digest
+    }
+
     pub fn closed_fd(&self) -> Option<Fd> {
         match self.label.kind {
             Kind::Syscall { nr, subject } if u64::from(nr) == abi::SYS_CLOSE && self.value == 0 => {

@@ -4,6 +4,7 @@ use blake3::Hasher;
 
 use super::inputs::{add_words, finish};
 use crate::guest::host::Syscall;
+use crate::guest::task::Current;
 use crate::image::store::task_log::Kind;
 use crate::sys::abi;
 use crate::sys::ids::Fd;
@@ -71,8 +72,45 @@ impl Loggable {
     }
 }
 
+/// What identifies a request in the log.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Signature {
+    /// The thread's position in the order of creation, which a replay repeats, unlike its ID.
+    pub thread: u8,
+    pub digest: u64,
+}
+
+impl Signature {
+    const DIGEST_BITS: u32 = u64::BITS - u8::BITS;
+
+    pub fn of(current: &Current, call: &Syscall, forward: &Forward) -> Signature {
+        Signature {
+            thread: thread_position(current),
+            digest: digest(call, forward) >> u8::BITS,
+        }
+    }
+
+    pub fn pack(self) -> u64 {
+        u64::from(self.thread) << Signature::DIGEST_BITS | self.digest
+    }
+
+    pub fn unpack(word: u64) -> Signature {
+        Signature {
+            thread: (word >> Signature::DIGEST_BITS) as u8,
+            digest: word & ((1 << Signature::DIGEST_BITS) - 1),
+        }
+    }
+}
+
+pub fn thread_position(current: &Current) -> u8 {
+    let position = (current.threads().iter()).position(|it| it.tid() == current.tid());
+    position
+        .and_then(|it| it.try_into().ok())
+        .unwrap_or(u8::MAX)
+}
+
 /// Covers all that a request passes to home, except timeouts, which depend on the clock.
-pub fn digest(call: &Syscall, forward: &Forward) -> u64 {
+fn digest(call: &Syscall, forward: &Forward) -> u64 {
     let (mut hasher, [_, second, third, ..]) = (Hasher::new(), call.args);
     match call.nr {
         _ if is_queue_call(call.nr, &call.args) => {
