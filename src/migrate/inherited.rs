@@ -32,6 +32,7 @@ use crate::migrate::route::Route;
 use crate::migrate::source::{FRAME_LIMIT, Takes};
 use crate::migrate::{fault, pool_snapshot};
 use crate::sys::pagemap::MIN_INHERITED;
+use crate::syscall::Fds;
 use crate::wire::codec;
 use crate::wire::compression::{Compressor, decompress};
 use crate::wire::extension::{Features, Incoming, Message};
@@ -150,6 +151,20 @@ pub(crate) fn offer(
         compressor,
         features,
     })
+}
+
+/// Refuses a target with these `features` if its guest could see and close one of the `channels`.
+pub(crate) fn check_channels(
+    features: Option<Features>,
+    mut channels: impl Iterator<Item = i32>,
+) -> Result<(), Refusal> {
+    let hides_all = features.is_some_and(|it| it.contains(Features::HIGH_CHANNELS));
+    match hides_all || channels.all(|fd| fd < Fds::END) {
+        true => Ok(()),
+        false => Err(Refusal::lasting(
+            "it has too many open files for that node's release of mos",
+        )),
+    }
 }
 
 /// The target's first reply to `offer`.
@@ -275,6 +290,13 @@ fn unexpected() -> Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_target_that_hides_high_channels_gets_them() {
+        let accepts = |features, fd| check_channels(features, [960, fd].into_iter()).is_ok();
+        assert!(accepts(None, 1023) && accepts(Some(Features::SUPPORTED), 1024));
+        assert!(!accepts(None, 1024) && !accepts(Some(Features::EXTENSIONS), 1024));
+    }
 
     #[test]
     fn zstd_needs_a_source_that_asks_and_a_target_that_answers() {

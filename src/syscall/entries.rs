@@ -1,6 +1,6 @@
 //! Directory entries, without the channel's descriptor in /proc/PID/fd.
 
-use super::memory::Fds;
+use super::Fds;
 
 /// Offset of the length of an entry, of its type, of its name.
 const LEN: usize = 16;

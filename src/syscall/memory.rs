@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::Fds;
 use crate::sys::mem;
 pub(super) use crate::sys::mem::{word32, word64};
 use crate::sys::procfs::Maps;
@@ -107,48 +108,6 @@ impl GuestMemory for MappedMemory {
 
     fn writable(&self, addr: u64) -> Option<Range<u64>> {
         self.maps.writable(addr).unwrap_or(Some(0..u64::MAX))
-    }
-}
-
-/// A set of small descriptor numbers.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Fds([u64; Fds::END as usize / 64]);
-
-impl Fds {
-    /// Numbers below this can be members.
-    pub const END: i32 = 1024;
-
-    /// The set of one number.
-    pub const fn one(fd: i32) -> Fds {
-        let mut fds = Fds([0; Fds::END as usize / 64]);
-        if 0 <= fd && fd < Fds::END {
-            fds.0[fd as usize / 64] = 1 << (fd % 64);
-        }
-        fds
-    }
-
-    pub fn contains(&self, fd: i32) -> bool {
-        (0..Fds::END).contains(&fd) && self.0[fd as usize / 64] >> (fd % 64) & 1 == 1
-    }
-
-    pub fn insert(&mut self, fd: i32) {
-        if (0..Fds::END).contains(&fd) {
-            self.0[fd as usize / 64] |= 1 << (fd % 64);
-        }
-    }
-
-    pub fn remove(&mut self, fd: i32) {
-        if (0..Fds::END).contains(&fd) {
-            self.0[fd as usize / 64] &= !(1 << (fd % 64));
-        }
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.0.iter().all(|word| *word == 0)
-    }
-
-    pub fn iter(&self) -> impl Iterator<Item = i32> {
-        (0..Fds::END).filter(|fd| self.contains(*fd))
     }
 }
 

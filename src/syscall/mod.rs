@@ -29,6 +29,7 @@ pub(crate) mod entries;
 pub mod epoll;
 pub mod errno;
 mod exec;
+mod fds;
 mod filter;
 mod follows;
 pub mod foregone;
@@ -58,6 +59,7 @@ pub mod usage;
 
 pub use descriptors::{Change, descriptors};
 pub use exec::plan_exec;
+pub use fds::Fds;
 pub use filter::{Rule, filter_rules, is_allowed};
 pub use follows::{Follows, follows};
 pub use grows::{GROWING, Growth, grows};
@@ -69,7 +71,7 @@ pub use interrupted::timeouts::{
 };
 pub(crate) use interrupted::transfers::receives_all;
 pub use interrupted::transfers::{SHORT_PIECE, copies, is_long_write, sends, whole_transfer};
-pub use memory::{Fault, Fds, GuestMemory, Home, MappedMemory, ProcessMemory, StrError};
+pub use memory::{Fault, GuestMemory, Home, MappedMemory, ProcessMemory, StrError};
 pub use pack::PIECE;
 pub use plan::{After, Forward, HostCall, Plan, Portion};
 pub use row::{Class, Local, Restart, Row, Test, TimeOut};

@@ -44,6 +44,8 @@ impl Features {
     pub(crate) const PROBES: Features = Features(1 << 29);
     /// The warden accepts the size of a guest with the reply to a probe.
     pub(crate) const SIZES: Features = Features(1 << 41);
+    /// The host hides channels from its guest even if their fds are 1024 or higher.
+    pub(crate) const HIGH_CHANNELS: Features = Features(1 << 44);
     /// The warden accepts the peak resident size of a guest.
     pub(crate) const PEAKS: Features = Features(1 << 47);
     /// The warden accepts what a guest is blocked in, with the reply to a probe.
@@ -61,6 +63,7 @@ impl Features {
             | Self::ZSTD.0
             | Self::PROBES.0
             | Self::SIZES.0
+            | Self::HIGH_CHANNELS.0
             | Self::PEAKS.0
             | Self::BLOCKS.0
             | Self::LEASE_EXPIRY.0

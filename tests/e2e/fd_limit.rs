@@ -1,6 +1,6 @@
-//! Remote processes that reach their hard limit on file descriptors.
+//! Jobs that have many file descriptors, or reach their limit on them.
 
-use crate::support::{compile, scripts};
+use crate::support::{compile, scripts, source};
 
 #[test]
 fn fork_does_not_hang_without_a_free_descriptor() {
@@ -17,4 +17,18 @@ fn fork_does_not_hang_without_a_free_descriptor() {
 #[test]
 fn a_host_that_is_short_of_descriptors_lets_home_fork() {
     scripts::playground(2, include_str!("../data/files/host_fds.sh"));
+}
+
+#[test]
+fn a_process_migrates_although_its_first_1024_fds_are_in_use() {
+    let script = r#"
+        ulimit -n 4096 || skip "a limit of 4096 open files"
+        export FREEZE_DIR=$MOSIX_ROOT XDG_CACHE_HOME=$MOSIX_ROOT/cache
+        for option in --no-survive --survive; do
+            out=$(mosrun -L $option $(python) -u "$program") || fail "$option: status $?"
+            [ "$(echo $out)" = "thread thread" ] || fail "$option: $out"
+        done
+    "#;
+    let program = source("files/full_low_fds.py");
+    scripts::playground(3, &format!("program='{}'\n{script}", program.display()));
 }

@@ -68,6 +68,9 @@ impl Outbound {
         if to_home {
             offered.compressor = task.control().home_compressor();
             task.migration_mut().on_return_accepted();
+        } else {
+            let channels = task.threads().iter().map(|it| it.channel_fd().0);
+            inherited::check_channels(offered.features, channels)?;
         }
         // Memory at home is overwritten from now on. If all deputies are busy, rollback has already
         // ended.

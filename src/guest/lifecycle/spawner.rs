@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 
 use crate::guest::host::Syscall;
-use crate::guest::task::{Action, Current, HIGH_FDS, Opened, Task, Thread, ThreadIndex, padded};
+use crate::guest::task::{Action, Current, Opened, Task, Thread, ThreadIndex, padded};
 use crate::migrate::deputy::ticket::Ticket;
 use crate::migrate::deputy::{Deputy, checked};
 use crate::migrate::target::{self, Reception};
@@ -117,13 +117,13 @@ impl Spawner {
         // The fallback has a low fd for a while, which a recovery would not close.
         let (pid, mut places) = (current.home().pid, vec![current.high_fd()]);
         if current.can_roll_back() {
-            places.extend(HIGH_FDS.into_iter().filter(|it| *it < current.high_fd()));
+            places.extend(current.high_fds().filter(|it| *it < current.high_fd()));
         }
         let mut fd = current.open_high(places, |deputy, min| {
             (deputy.open_channel_at((pid, min), (address, port), ticket()?)).map(Opened::High)
         })?;
         if fd.is_none() {
-            fd = current.open_high(HIGH_FDS, |deputy, _| {
+            fd = current.open_high(current.high_fds(), |deputy, _| {
                 (deputy.open_channel(address, port, ticket()?)).map(Opened::Low)
             })?;
         }

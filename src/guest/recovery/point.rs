@@ -10,7 +10,7 @@ use super::{Protection, blocked_signals, caught_signals, classify};
 use crate::guest::cputime::CpuAccount;
 use crate::guest::mm::{Memory, program_vmas};
 use crate::guest::rollback;
-use crate::guest::task::{Current, HIGH_FDS, Opened, Task, padded};
+use crate::guest::task::{Current, Opened, Task, padded};
 use crate::image::format::calls::Calls;
 use crate::image::format::ranges::{Range, sorted, total, union};
 use crate::image::store::journal::{Cost, Effect, Point};
@@ -184,12 +184,10 @@ impl Protection {
             return Ok(());
         };
         let old = log.fd.arg();
-        let copy =
-            current.open_high(HIGH_FDS.into_iter().filter(|_| may_keep), |deputy, min| {
-                let fd =
-                    deputy.raw_call(abi::SYS_FCNTL, padded([old, abi::F_DUPFD_CLOEXEC, min]))?;
-                Ok(Opened::High(fd.try_into().ok()))
-            })?;
+        let copy = current.open_high(current.high_fds().filter(|_| may_keep), |deputy, min| {
+            let fd = deputy.raw_call(abi::SYS_FCNTL, padded([old, abi::F_DUPFD_CLOEXEC, min]))?;
+            Ok(Opened::High(fd.try_into().ok()))
+        })?;
         match copy {
             Some(fd) => (log.fd, log.is_detached) = (fd, true),
             None => self.log = None,

@@ -149,7 +149,7 @@ impl Protection {
     /// Opens a detached journal. The warden reports a failure.
     pub(super) fn create(&mut self, current: &mut Current) -> io::Result<bool> {
         let highest = current.high_fd().max(HIGH_FDS[HIGH_FDS.len() - 1]);
-        let places = HIGH_FDS.into_iter().filter(|min| *min <= highest);
+        let places = current.high_fds().filter(|min| *min <= highest);
         let Ok(Some(fd)) = current.open_high(places, open_journal) else {
             self.schedule.on_failure(Instant::now());
             return Ok(false);

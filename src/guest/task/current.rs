@@ -21,7 +21,7 @@ use crate::sys::filesystems::{Filesystem, STATFS_LEN};
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::seccomp::Response;
 use crate::sys::status::Status;
-use crate::syscall::{MappedMemory, ProcessMemory};
+use crate::syscall::{Fds, MappedMemory, ProcessMemory};
 
 /// Where mos looks for its own fds at home, so that the program's fds keep their usual numbers.
 pub const HIGH_FDS: [u64; 5] = [960, 832, 512, 192, 48];
@@ -181,10 +181,19 @@ impl Current<'_> {
         self.try_home(abi::SYS_CLOSE, [fd.arg()]).map(drop)
     }
 
-    /// The first of [`HIGH_FDS`] that the limit on fds allows, as this thread's channel shows.
+    /// [`HIGH_FDS`], preceded by the same places near this thread's channel if the program has so
+    /// many fds that its channel is higher.
+    pub(crate) fn high_fds(&self) -> impl Iterator<Item = u64> + use<> {
+        let own = self.thread().channel_fd().arg();
+        let block = Some(own - own % Fds::END as u64).filter(|it| *it > 0);
+        let near = block.map(|start| HIGH_FDS.map(|min| start + min));
+        near.into_iter().flatten().chain(HIGH_FDS)
+    }
+
+    /// The first of [`Current::high_fds`] that the limit on fds allows, as this thread's channel shows.
     pub(crate) fn high_fd(&self) -> u64 {
         let own = self.thread().channel_fd().arg();
-        HIGH_FDS.into_iter().find(|min| *min <= own).unwrap_or(own)
+        self.high_fds().find(|min| *min <= own).unwrap_or(own)
     }
 
     /// Opens an fd at home, at or above the first of `places` that has room. Returns `None` if none has.

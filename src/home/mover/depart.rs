@@ -32,6 +32,7 @@ use crate::wire::channel::BIG_AREAS;
 use crate::wire::client::Client;
 use crate::wire::control::Outcome;
 use crate::wire::cpu::Cpu;
+use crate::wire::extension::Features;
 use crate::wire::node::{Offer, Opening};
 use crate::wire::offer::Terms;
 use crate::wire::refusal::Refusal;
@@ -164,6 +165,7 @@ struct Departure<'a> {
     conn: TcpStream,
     /// The address at which this node reaches the target.
     target: Ipv4Addr,
+    features: Option<Features>,
     memory: Outgoing,
     leases: Views,
     huge_pages: Vec<Range>,
@@ -187,10 +189,12 @@ impl<'a> Departure<'a> {
         let mut memory = Outgoing::from_home(job.pid, tracker);
         memory.set_distant(&target.conn, target.is_distant)?;
         let post_copy = Late::beyond(PATIENCE_HOME).only_if(job.start.is_none() && !job.survives);
+        let features = target.reply.features;
         memory.negotiate(&mut target.conn, target.reply, target.route, post_copy)?;
         Ok(Departure {
             process: running.process,
             target: peer_address(&target.conn)?,
+            features,
             conn: target.conn,
             memory,
             leases,
@@ -254,6 +258,8 @@ impl<'a> Departure<'a> {
             self.leases.lease(pid, vmas, warden)
         })?;
         let program = &mut stopped.image.program;
+        let channels = program.threads.iter().map(|it| it.channel_fd);
+        inherited::check_channels(self.features, channels)?;
         if bound::is_loading_unlimited_numpy(pid, &program.areas) {
             return Err(Refusal::passing("it is loading numpy"));
         }

@@ -16,6 +16,7 @@ use crate::image::transfer::copier::is_anonymous;
 use crate::image::{Area, FileArea, Meta, Moment};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::deputy::mirror::mirrored_all;
+use crate::migrate::inherited;
 use crate::migrate::outgoing::{Late, Outgoing};
 use crate::migrate::source;
 use crate::sys::abi;
@@ -58,6 +59,8 @@ pub(super) fn send_saved(
         process.job.survives,
         client,
     )?;
+    let channels = deputies.iter().map(|it| it.channel_fd);
+    inherited::check_channels(target.reply.features, channels)?;
     on_offer(target.reply.features)?;
     let (conn, mut sender) = (&mut target.conn, Outgoing::from_home(id.pid, None));
     sender.set_distant(conn, target.is_distant)?;

@@ -13,7 +13,7 @@ use crate::guest::fs::open_args;
 use crate::guest::fs::private::PrivateFiles;
 use crate::guest::fs::private::store::Store;
 use crate::guest::host::Syscall;
-use crate::guest::task::{Action, Current, FdKind, FileStat, HIGH_FDS, Opened, Thread, padded};
+use crate::guest::task::{Action, Current, FdKind, FileStat, Opened, Thread, padded};
 use crate::image::format::calls::{Calls, Question};
 use crate::migrate::deputy::Deputy;
 use crate::sys::abi;
@@ -97,7 +97,7 @@ impl PrivateFiles {
             format!("/proc/self/fd/{fd}\0"),
             padded([0, abi::O_RDWR | abi::O_CLOEXEC]),
         );
-        let handle = match current.open_high(HIGH_FDS, |deputy, _| {
+        let handle = match current.open_high(current.high_fds(), |deputy, _| {
             (deputy.call_with(abi::SYS_OPEN, args, 0, path.as_bytes())).map(Opened::Low)
         }) {
             Err(error) if is_cut(&error) => return Err(error),

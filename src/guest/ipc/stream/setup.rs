@@ -11,7 +11,7 @@ use crate::guest::ipc::connection::Connection;
 use crate::guest::ipc::mailbox::lookup::connect_to_host;
 use crate::guest::ipc::stream::Streams;
 use crate::guest::ipc::stream::link::DirectStream;
-use crate::guest::task::{Current, FdKind, HIGH_FDS, Medium, Opened, Task, padded};
+use crate::guest::task::{Current, FdKind, Medium, Opened, Task, padded};
 use crate::sys::errno::is_cut;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::{abi, unix};
@@ -190,7 +190,7 @@ impl Streams {
 
     /// Opens the hidden fd for writing data back. Without one the stream must end.
     fn open_handle(&self, current: &mut Current, key: Key, ends: &Ends) -> io::Result<bool> {
-        let opened = current.open_high(HIGH_FDS, |deputy, _| match ends.own {
+        let opened = current.open_high(current.high_fds(), |deputy, _| match ends.own {
             End::Socket => {
                 let reply = match is_far(ends.other) {
                     true => deputy.call_warden(warden::OpenBridge(key >> 32, Fd(ends.fds[0])))?,

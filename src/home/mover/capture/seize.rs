@@ -4,7 +4,7 @@
 //! registers leads to code that comes to a good end without us: an errand that makes calls and goes on as before, or the stub, which
 //! rolls back by itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -270,18 +270,21 @@ pub fn write_stub(
 
 /// Numbers for the channels that the process does not use, under its limit.
 pub fn free_descriptors(pid: i32, wanted: usize) -> Result<Vec<i32>, Refusal> {
-    let limit = tracked::open_files_limit(pid)?.min(Fds::END as u64);
-    let used = tracked::descriptors(pid)?;
-    let free: Vec<i32> = (3..limit as i32)
-        .rev()
-        .filter(|fd| !used.contains(fd))
-        .take(wanted)
-        .collect();
-    if free.len() == wanted {
-        Ok(free)
-    } else {
-        Err(MoverError::NoFreeFd.into())
-    }
+    let limit = tracked::open_files_limit(pid)?.min(i32::MAX as u64) as i32;
+    let used = HashSet::from_iter(tracked::descriptors(pid)?);
+    highest_free(&used, limit, wanted).ok_or_else(|| MoverError::NoFreeFd.into())
+}
+
+/// The highest free fds in the first block of [`Fds::END`] numbers that has enough of them. The program
+/// gets those last, and its fd table stays small.
+fn highest_free(used: &HashSet<i32>, limit: i32, wanted: usize) -> Option<Vec<i32>> {
+    let free_in_block = |start: i32| {
+        let block = start.max(3)..limit.min(start.saturating_add(Fds::END));
+        Vec::from_iter(block.rev().filter(|fd| !used.contains(fd)).take(wanted))
+    };
+    // One of these blocks has no fd in use.
+    let starts = (0..limit).step_by(Fds::END as usize).take(used.len() + 2);
+    starts.map(free_in_block).find(|it| it.len() == wanted)
 }
 
 /// Sends the process into the stub, all signals blocked, and lets go of it.
@@ -337,4 +340,18 @@ pub use crate::home::mover::inject::stubs::{
 pub fn words(regs: &[u64]) -> io::Result<[u64; 27]> {
     regs.try_into()
         .map_err(|_| InvalidImage::IncompleteRegisters.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn channels_are_at_the_end_of_the_first_block_with_room() {
+        let free = |used, limit| highest_free(&HashSet::from_iter(0..used), limit, 2);
+        assert_eq!(free(0, 1 << 30), Some(vec![1023, 1022]));
+        assert_eq!(free(1023, 1 << 30), Some(vec![2047, 2046]));
+        assert_eq!(free(2100, 2500), Some(vec![2499, 2498]));
+        assert_eq!(free(1024, 1025), None);
+    }
 }

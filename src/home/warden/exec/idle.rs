@@ -15,6 +15,7 @@ use crate::sys::ids::{Fd, Pid};
 use crate::sys::poll::{self, Interest};
 use crate::sys::scheduling::Scheduling;
 use crate::sys::{limits, process, procfs, socket, tracked};
+use crate::syscall::Fds;
 use crate::wire::channel::PLACES;
 use crate::wire::warden::{Fetches, Reuse};
 
@@ -70,6 +71,10 @@ impl IdleHost {
             return Err(ErrorKind::Unsupported.into());
         };
         let free = seize::free_descriptors(pid.0, 1).map_err(io::Error::other)?;
+        // The host may be of a release that cannot hide a higher fd.
+        if free[0] >= Fds::END {
+            return Err(ErrorKind::Unsupported.into());
+        }
         Ok(Channel {
             socket: self.socket.into(),
             fd: Fd(free[0]),
