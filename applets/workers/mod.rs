@@ -5,6 +5,7 @@
 //! environment here, by [`tool`] when it is executed, or by the Python hook.
 
 mod cache;
+mod capacity;
 mod counters;
 mod go;
 mod mpi;
@@ -61,7 +62,7 @@ pub enum Workers {
 }
 
 impl Workers {
-    /// Changes the environment that the job will inherit.
+    /// Changes the environment and the fd limit that the job will inherit.
     pub fn export(self, needs_mb: Option<u32>, portable: Option<bool>) -> io::Result<()> {
         let count = match (self, inherited()) {
             (Workers::Exactly(count), _) | (_, Some(count)) => count,
@@ -71,6 +72,8 @@ impl Workers {
             }
         };
         if matches!(self, Workers::Exactly(_)) || inherited().is_none() {
+            capacity::raise_fd_limit(count.get());
+            capacity::warn_unless_fitting(count.get());
             set_variable(IN_WORKER, None);
             let cpus = affinity::allowed().unwrap_or_default();
             let cpus = Vec::from_iter(cpus.iter().map(usize::to_string)).join(",");

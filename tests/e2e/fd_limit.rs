@@ -32,3 +32,18 @@ fn a_process_migrates_although_its_first_1024_fds_are_in_use() {
     let program = source("files/full_low_fds.py");
     scripts::playground(3, &format!("program='{}'\n{script}", program.display()));
 }
+
+#[test]
+fn workers_raise_the_soft_limit_and_a_low_hard_limit_causes_a_warning() {
+    let script = r#"
+        export XDG_CACHE_HOME=$MOSIX_ROOT/cache
+        ulimit -Sn 256; ulimit -Hn 512
+        gives() { want=$1; shift; got=$("$@" sh -c 'ulimit -Sn' 2>&1); [[ $got = $want ]] || fail "$*: $got"; }
+        gives 256 mosrun --workers=4
+        gives 376 mosrun --workers=40
+        gives 376 mosrun --workers=40 mosrun --workers
+        gives 'mosrun: warning: *(ulimit -Hn)*use --workers=134,*512' mosrun --workers=135
+        gives 512 mosrun --workers=134
+    "#;
+    scripts::playground(1, script);
+}
