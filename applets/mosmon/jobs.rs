@@ -34,7 +34,7 @@ pub fn print_once() {
         .any(|it| it.hosts.is_empty())
         && Instant::now() < deadline
     {
-        std::thread::sleep(EVERY / 4);
+        std::thread::sleep(EVERY / 10);
         jobs = fetch_all();
     }
     println!("{}", lines(&jobs).join("\n"));

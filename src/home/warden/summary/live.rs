@@ -1,4 +1,8 @@
 //! The live view of a job, for mosmon. A job without other output is sampled only while it has viewers.
+//!
+//! The pause between samples grows with the number of processes. A new viewer does not wait for such
+//! pauses: the first samples follow each other closely, and the reports of CPU time and finished tasks,
+//! which arrive in any case, are kept for it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
@@ -9,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use super::Summary;
 use super::meters::ProcessSample;
-use super::sampling::reason_to_stay;
+use super::sampling::{MIN_INTERVAL, reason_to_stay};
 use super::timeline::Activity;
 use super::unused::BUSY;
 use crate::config::Paths;
@@ -25,6 +29,10 @@ const LINGER: Duration = Duration::from_secs(15);
 const LAG: f64 = 1.1;
 const WINDOW: f64 = 3.0;
 const TASK_WINDOW: f64 = 10.0;
+/// A rate needs the replies to two probes, and the following sample reads those.
+const FIRST_SAMPLES: u32 = 3;
+/// The least time in seconds over which the first figures are averaged.
+const MIN_WINDOW: f64 = 0.4;
 /// These keep a view within the buffer of a socket.
 const MAX_HOSTS: usize = 256;
 const MAX_PROCESSES: usize = 256;
@@ -33,14 +41,59 @@ const MAX_REASON_CHARS: usize = 160;
 const MAX_EXAMINED: usize = 16;
 const MAX_VIEWERS_AT_ONCE: usize = 8;
 
+struct Record {
+    period: Range<f64>,
+    node: Ipv4Addr,
+    activity: Activity,
+}
+
+/// The records that a view may still need, ordered by their ends.
+#[derive(Default)]
+struct Records(VecDeque<Record>);
+
+impl Records {
+    fn add(&mut self, period: Range<f64>, node: Ipv4Addr, activity: Activity) {
+        let is_old = |it: &Record| it.period.end < period.end - LAG - WINDOW;
+        self.0.drain(..self.0.partition_point(is_old));
+        self.0.push_back(Record {
+            period,
+            node,
+            activity,
+        });
+    }
+
+    /// Adds the averages per second in `window` to those of each node.
+    fn add_rates(&self, window: &Range<f64>, rates: &mut BTreeMap<Ipv4Addr, Activity>) {
+        let recent = self.0.iter().filter(|it| it.period.end > window.start);
+        for Record {
+            period,
+            node,
+            activity,
+        } in recent
+        {
+            let overlap = period.end.min(window.end) - period.start.max(window.start);
+            let share = overlap.max(0.0) / (period.end - period.start).max(1e-9);
+            let weight = share / (window.end - window.start);
+            rates.entry(*node).or_default().add(activity, weight);
+        }
+    }
+}
+
+struct TaskReport {
+    time: f64,
+    finished: u32,
+}
+
 pub struct Live {
     listener: Option<UnixListener>,
     viewed_at: Option<Instant>,
     /// The time of the first sample for the present viewers. Times are the job's age in seconds.
     since: Option<f64>,
-    recent: Vec<(Range<f64>, Ipv4Addr, Activity)>,
-    /// The finished tasks at recent samples.
-    tasks: VecDeque<(f64, u64)>,
+    samples: u32,
+    sampled: Records,
+    /// Remote CPU time.
+    reported: Records,
+    task_reports: VecDeque<TaskReport>,
     view: JobView,
 }
 
@@ -51,8 +104,10 @@ impl Live {
             listener: job_view::listen(root.0).inspect_err(log).ok(),
             viewed_at: None,
             since: None,
-            recent: Vec::new(),
-            tasks: VecDeque::new(),
+            samples: 0,
+            sampled: Records::default(),
+            reported: Records::default(),
+            task_reports: VecDeque::new(),
             view: JobView::default(),
         }
     }
@@ -65,30 +120,59 @@ impl Live {
         self.viewed_at.is_some()
     }
 
-    pub fn add(&mut self, period: &Range<f64>, all: &[(Ipv4Addr, Activity)]) {
+    /// Whether a viewer waits for the first figures.
+    pub fn is_awaited(&self) -> bool {
+        self.has_viewers() && self.view.hosts.is_empty()
+    }
+
+    pub fn on_sample(&mut self, period: &Range<f64>, all: &[(Ipv4Addr, Activity)]) {
         if self.since.is_some() {
-            self.recent
-                .extend(all.iter().map(|it| (period.clone(), it.0, it.1)));
+            for &(node, activity) in all {
+                self.sampled.add(period.clone(), node, activity);
+            }
         }
     }
 
-    /// The totals of each node in `window`, without its memory.
-    fn totals(&mut self, window: &Range<f64>) -> BTreeMap<Ipv4Addr, Activity> {
-        self.recent.retain(|it| it.0.end > window.start);
-        let mut totals = BTreeMap::<_, Activity>::new();
-        for (period, node, activity) in &self.recent {
-            let overlap = period.end.min(window.end) - period.start.max(window.start);
-            let share = overlap.max(0.0) / (period.end - period.start).max(1e-9);
-            totals.entry(*node).or_default().add(activity, share);
-        }
-        totals
+    pub fn on_remote_time(&mut self, period: Range<f64>, node: Ipv4Addr, activity: Activity) {
+        self.reported.add(period, node, activity);
     }
 
-    fn task_rate(&mut self, now: f64, tasks: u64) -> f64 {
-        let (then, before) = self.tasks.front().copied().unwrap_or((now, tasks));
-        self.tasks.push_back((now, tasks));
-        self.tasks.retain(|it| now - it.0 < TASK_WINDOW);
-        (tasks - before) as f64 / (now - then).max(1e-9)
+    pub fn on_finished_tasks(&mut self, time: f64, finished: u32) {
+        let old = (self.task_reports).partition_point(|it| time - it.time >= TASK_WINDOW);
+        self.task_reports.drain(..old);
+        self.task_reports.push_back(TaskReport { time, finished });
+    }
+
+    fn task_rate(&self, now: f64) -> f64 {
+        let recent = (self.task_reports.iter()).filter(|it| now - it.time < TASK_WINDOW);
+        recent.fold(0.0, |sum, it| sum + f64::from(it.finished)) / now.min(TASK_WINDOW)
+    }
+
+    /// Call after a sample. Returns what each node does per second, once enough is known.
+    fn rates(&mut self, now: f64) -> Option<BTreeMap<Ipv4Addr, Activity>> {
+        let since = *self.since.get_or_insert(now);
+        self.samples = self.samples.saturating_add(1);
+        let window = (now - LAG - WINDOW).max(0.0)..now - LAG;
+        if self.samples < FIRST_SAMPLES || window.end - window.start < MIN_WINDOW {
+            return None;
+        }
+        let mut rates = BTreeMap::new();
+        self.reported.add_rates(&window, &mut rates);
+        let window = match since <= window.start {
+            true => window,
+            false => since.max(now - WINDOW)..now,
+        };
+        self.sampled.add_rates(&window, &mut rates);
+        Some(rates)
+    }
+
+    /// Forgets the figures if the last viewer has gone. Returns whether it did.
+    fn expire(&mut self) -> bool {
+        let has_expired = self.viewed_at.take_if(|it| it.elapsed() > LINGER).is_some();
+        if has_expired {
+            (self.since, self.samples, self.sampled, self.view) = Default::default();
+        }
+        has_expired
     }
 }
 
@@ -106,8 +190,10 @@ impl Summary {
                 _ => return,
             };
             if job_view::may_view(&viewer) {
+                // A large job may not have been sampled since its last viewer has gone.
+                self.live.expire();
                 if self.live.viewed_at.replace(Instant::now()).is_none() {
-                    self.next_at = self.next_at.min(self.sampled_at + Duration::from_secs(1));
+                    self.next_at = self.next_at.min(self.sampled_at + MIN_INTERVAL);
                 }
                 self.traffic.set_enabled(true);
                 let view = JobView {
@@ -132,26 +218,16 @@ impl Summary {
         is_held: impl Fn(Pid) -> bool,
         survival: impl Fn(&Process) -> (bool, String),
     ) {
-        if self
-            .live
-            .viewed_at
-            .take_if(|it| it.elapsed() > LINGER)
-            .is_some()
-        {
-            let live = &mut self.live;
-            (live.since, live.recent, live.tasks, live.view) = Default::default();
+        if self.live.expire() {
             self.traffic.set_enabled(self.has_output());
         }
         if !self.live.has_viewers() {
             return;
         }
         let now = self.age_at(self.sampled_at);
-        let since = *self.live.since.get_or_insert(now);
-        let tasks_per_second = self.live.task_rate(now, self.finished_tasks.unwrap_or(0));
-        let window = since.max(now - LAG - WINDOW)..now - LAG;
-        if window.end - window.start < WINDOW / 2.0 {
+        let Some(rates) = self.live.rates(now) else {
             return;
-        }
+        };
         let mut samples = self.processes.clone();
         samples.sort_by(|a, b| b.used.demand.total_cmp(&a.used.demand));
         let (mut processes, mut examined) = (Vec::new(), 0);
@@ -166,7 +242,7 @@ impl Summary {
             });
             processes.push(ProcessView {
                 pid: sample.pid.0,
-                command: procfs::comm(sample.pid.0).unwrap_or_default(),
+                command: String::new(),
                 host: self.labels.of(node.unwrap_or(self.home)).name(),
                 cpu: sample.used.cpu,
                 survives,
@@ -177,9 +253,12 @@ impl Summary {
         processes.sort_by_key(|it| (it.survives.map_or(1, |it| 2 * u8::from(it)), it.pid));
         let omitted = processes.len().saturating_sub(MAX_PROCESSES);
         processes.truncate(MAX_PROCESSES);
+        for process in &mut processes {
+            process.command = procfs::comm(process.pid).unwrap_or_default();
+        }
         self.live.view = JobView {
-            tasks_per_second,
-            hosts: self.host_views(&window),
+            tasks_per_second: self.live.task_rate(now),
+            hosts: self.host_views(rates),
             processes,
             omitted,
             ..JobView::default()
@@ -206,25 +285,53 @@ impl Summary {
         .to_owned()
     }
 
-    fn host_views(&mut self, window: &Range<f64>) -> Vec<HostView> {
-        let (mut totals, seconds) = (self.live.totals(window), window.end - window.start);
-        totals.values_mut().for_each(|it| it.memory = 0);
+    fn host_views(&mut self, mut rates: BTreeMap<Ipv4Addr, Activity>) -> Vec<HostView> {
+        rates.values_mut().for_each(|it| it.memory = 0);
         for (node, bytes) in self.memory.present() {
-            let memory = &mut totals.entry(node).or_default().memory;
+            let memory = &mut rates.entry(node).or_default().memory;
             *memory = memory.saturating_add(bytes);
         }
-        let mut totals = Vec::from_iter(totals);
-        totals.sort_by_key(|it| it.0 != self.home);
+        let mut rates = Vec::from_iter(rates);
+        rates.sort_by_key(|it| it.0 != self.home);
         let view = |(node, it): (Ipv4Addr, Activity)| HostView {
             name: self.labels.of(node).name(),
             home: node == self.home,
-            busy_cpus: it.computing / seconds,
-            workers: it.present / seconds,
-            waiting_for_home: it.waiting_for_home / seconds,
+            busy_cpus: it.computing,
+            workers: it.present,
+            waiting_for_home: it.waiting_for_home,
             memory_bytes: it.memory,
-            sent: it.sent / seconds,
-            received: it.received / seconds,
+            sent: it.sent,
+            received: it.received,
         };
-        Vec::from_iter(totals.into_iter().take(MAX_HOSTS).map(view))
+        Vec::from_iter(rates.into_iter().take(MAX_HOSTS).map(view))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_figures_use_what_was_reported_before_the_viewer_came() {
+        let (mut live, node) = (Live::new(Pid(-1)), Ipv4Addr::LOCALHOST);
+        let activity = |computing, present| Activity {
+            computing,
+            present,
+            ..Activity::default()
+        };
+        for end in (1..=100).map(f64::from) {
+            live.on_remote_time(end - 1.0..end, node, activity(2.0, 0.0));
+            live.on_finished_tasks(end, 7);
+        }
+        assert!(live.reported.0.len() <= 5 && live.task_reports.len() <= 10);
+        let mut sample = |period: Range<f64>| {
+            let present = 3.0 * (period.end - period.start);
+            live.on_sample(&period, &[(node, activity(0.0, present))]);
+            live.rates(period.end)
+        };
+        assert!(sample(0.0..100.0).is_none() && sample(100.0..100.4).is_none());
+        let rates = sample(100.4..100.8).unwrap()[&node];
+        assert!((rates.computing - 2.0).abs() < 1e-6 && (rates.present - 3.0).abs() < 1e-6);
+        assert_eq!(live.task_rate(100.8), 7.0);
     }
 }

@@ -189,6 +189,8 @@ impl Summary {
 
     pub fn on_finished_tasks(&mut self, count: u32) {
         *self.finished_tasks.get_or_insert(0) += u64::from(count);
+        self.live
+            .on_finished_tasks(self.elapsed().as_secs_f64(), count);
     }
 
     /// Call when no mover is about to trace the first process.
@@ -249,7 +251,9 @@ impl Summary {
             ..Activity::default()
         };
         let end = self.age_at(now);
-        self.add_activities(end - length.as_secs_f64()..end, &[(node, activity)]);
+        let period = end - length.as_secs_f64()..end;
+        self.live.on_remote_time(period.clone(), node, activity);
+        self.timeline.add(period, [(node, activity)]);
     }
 
     pub fn on_migration(&mut self, to: Ipv4Addr, outcome: &Outcome) {

@@ -24,6 +24,8 @@ const MAX_INTERVAL: Duration = Duration::from_secs(1);
 const COST_FACTOR: u32 = 200;
 const LIVE_COST_FACTOR: u32 = 50;
 const SUMMARY_COST_FACTOR: u32 = 30;
+/// The least pause between the samples for which a new viewer waits.
+const FIRST_VIEW_PAUSE: Duration = Duration::from_millis(400);
 /// An estimate of what the replies to one probe cost the warden.
 const REPLY_COST: Duration = Duration::from_micros(400);
 
@@ -77,7 +79,10 @@ impl Summary {
             (false, false) => COST_FACTOR * (cost + probes * REPLY_COST),
         };
         let pause = (self.elapsed() / AGE_DIVISOR).clamp(MIN_INTERVAL, MAX_INTERVAL);
-        self.next_at = self.sampled_at + pause.max(min_pause);
+        self.next_at = match self.live.is_awaited() {
+            true => Instant::now() + FIRST_VIEW_PAUSE.max(probes * REPLY_COST),
+            false => self.sampled_at + pause.max(min_pause),
+        };
         self.update_report_file();
     }
 
@@ -118,11 +123,7 @@ impl Summary {
                 new.waiting_for_home = it.waiting_for_home * seconds;
             });
         }
-        self.add_activities(period, &all);
-    }
-
-    pub(super) fn add_activities(&mut self, period: Range<f64>, all: &[(Ipv4Addr, Activity)]) {
-        self.live.add(&period, all);
+        self.live.on_sample(&period, &all);
         self.timeline.add(period, all.iter().copied());
     }
 
