@@ -145,8 +145,7 @@ class Broker:
                 workers.remove(worker)
         task = self.take_task(worker)
         if is_replaced and task and task.size >= MIN_TASK:
-            warden.about_worker(worker.pid, warden.REPEATED)
-            warden.tell_user(f"repeating the task of process {worker.pid}")
+            warden.report_repetition(worker.pid)
         if is_replaced and task:
             self.repeats.append(task)
         with self.supervisor.lock:

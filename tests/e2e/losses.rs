@@ -88,3 +88,8 @@ fn a_return_that_keeps_failing_ends_with_its_cause() {
 fn pools_fail_without_interception_too() {
     run("no_intercept", "2", &[]);
 }
+
+#[test]
+fn many_losses_on_a_node_share_a_message_that_names_their_files() {
+    run("crowd", "2", &[]);
+}

@@ -155,7 +155,8 @@ requests! {
     "mosfinished", 0, PLAIN => TasksFinished(count: u32 = ARG) -> ();
     /// `EAGAIN` if a pool must not start all of its workers yet.
     "mosadmit", 0, PLAIN => AdmitPool(percent: u32 = bits(0, 8), stalled_seconds: u32 = bits(8, 24)) -> ();
-    /// `EOWNERDEAD` if the worker was lost and may be replaced.
+    /// `EOWNERDEAD` if the worker was lost and may be replaced. `Repeated` gives `EALREADY` if the warden
+    /// tells the user of that.
     "mosworker", 0, PLAIN => Worker(op: WorkerOp = bits(0, 3), pid: Pid = bits(3, 22), count: u64 = bits(25, 39)) -> ();
     /// `EOWNERDEAD` if the process was lost, and otherwise `ENOENT`.
     "moslost", 0, PLAIN => WasLost(pid: Pid = ARG) -> ();

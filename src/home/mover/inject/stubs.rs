@@ -28,6 +28,14 @@ pub fn lost(there: Ipv4Addr) -> String {
     format!("\nmosrun: Lost communication with {there}\n")
 }
 
+/// Keeps the stub of a deputy from printing that message.
+pub(crate) fn omit_lost(pid: i32) -> io::Result<()> {
+    match serving(pid)? {
+        Some(first) => mem::write_all(pid, first + stub::LOST_LEN, &[0; 4]),
+        None => Ok(()),
+    }
+}
+
 /// Gives that message to the stub at `first`.
 pub(crate) fn set_lost(pid: i32, first: u64, there: Ipv4Addr) -> io::Result<()> {
     let text = lost(there);

@@ -1,22 +1,27 @@
 //! Reports a process that cannot be recovered, and ends a job that would hide the loss or hang.
 
+use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use super::recovery::home_room_mb;
 use crate::config::host_label;
+use crate::home::mover::inject::stubs;
 use crate::home::mover::recovery::Protection;
 use crate::home::warden::Warden;
 use crate::home::warden::losses::{
-    Aftermath, Command, Verdict, Watch, incomplete_files, incomplete_task_files,
+    Aftermath, Circumstances, Command, LeftFiles, LostProcess, Notice, Verdict, Watch,
+    incomplete_files, incomplete_task_files,
 };
 use crate::home::warden::migration::Mover;
 use crate::home::warden::outage::tell_user;
-use crate::home::warden::tree::{children_of, lineage};
+use crate::home::warden::tree::{Process, children_of, lineage};
 use crate::sys::ids::Pid;
 use crate::sys::procfs;
 use crate::sys::ptrace::exit_trap;
 use crate::wire::ctl_ext::{OUT_OF_MEMORY, WRITE_FAILED};
 use crate::wire::events::{Change, Event};
+
+const REPLACE_ALL: &str = "pools can replace such workers and repeat their tasks";
 
 fn remedy(cause: Option<&str>, has_survive: bool, is_worker: bool) -> &'static str {
     match (cause, has_survive) {
@@ -48,10 +53,8 @@ impl Warden {
             return;
         };
         let (node, cause) = (process.node(), self.losses.add(process));
-        let who = format!(
-            "process {pid} ({})",
-            procfs::comm(pid.0).unwrap_or_default()
-        );
+        let command = procfs::comm(pid.0).unwrap_or_default();
+        let who = format!("process {pid} ({command})");
         let place = node.map_or("its node".to_owned(), host_label);
         let why = cause.as_deref().unwrap_or("the connection to it has ended");
         let is_replaced = self.pools.workers.on_loss(pid, process.settings().nmigs);
@@ -66,11 +69,26 @@ impl Warden {
                 remedy(cause.as_deref(), has_survive, is_worker),
             ),
         };
-        tell_user(
-            &self.tree,
-            pid,
-            &format!("{who} was lost on {place}: {why}{files}; {remedy}"),
-        );
+        let message = format!("{who} was lost on {place}: {why}{files}; {remedy}");
+        let is_deferred = node.is_some_and(|node| {
+            let circumstances = Circumstances {
+                node,
+                cause: why.to_owned(),
+                remedy: if is_replaced { REPLACE_ALL } else { remedy },
+                is_replaced,
+            };
+            self.defer_notice(
+                circumstances,
+                &LostProcess {
+                    pid,
+                    command,
+                    files,
+                },
+            )
+        });
+        if !is_deferred {
+            tell_user(&self.tree, pid, &message);
+        }
         if node.is_some() {
             self.summarize(|it| it.note(format!("processes were lost with node {place}")));
         }
@@ -90,7 +108,7 @@ impl Warden {
             tell_user(&self.tree, pid, &notice);
         }
         // Scripts look for this line. The stub prints it too, unless it is killed first.
-        if let Some(node) = node
+        if let Some(node) = node.filter(|_| !is_deferred)
             && (failure.is_some() || !self.tree.stderr().is_behind(pid, 2))
         {
             tell_user(&self.tree, pid, &format!("Lost communication with {node}"));
@@ -101,21 +119,53 @@ impl Warden {
         }
     }
 
-    /// Prepares for the repetition of a lost worker's task. Returns clauses on the files that it was writing.
-    fn clean_up_task(&mut self, worker: Pid) -> String {
-        let mut clauses = String::new();
+    /// Returns whether the loss will be part of a combined message.
+    fn defer_notice(&mut self, circumstances: Circumstances, lost: &LostProcess) -> bool {
+        let others = self.count_remaining_on(circumstances.node);
+        let notices = &mut self.losses.notices;
+        let is_deferred = notices.defer(circumstances, lost, others, Instant::now());
+        if is_deferred {
+            self.tree.stderr().hold(lost.pid);
+            if let Err(error) = stubs::omit_lost(lost.pid.0) {
+                log::debug!("cannot remove the message of {}: {error}", lost.pid);
+            }
+        }
+        is_deferred
+    }
+
+    fn count_remaining_on(&self, node: Ipv4Addr) -> usize {
+        let remains = |it: &&Process| it.node() == Some(node) && !self.losses.contains(it.pid());
+        self.tree.iter().filter(remains).count()
+    }
+
+    pub(crate) fn report_losses(&mut self, notices: Vec<Notice>) {
+        for notice in &notices {
+            let node = notice.circumstances.node;
+            let mut text = notice.text(&host_label(node));
+            if notice.circumstances.is_replaced {
+                // Scripts look for these words, which no other message about this loss has.
+                text = format!("Lost communication with {node}: {text}");
+            }
+            tell_user(&self.tree, notice.first_pid, &text);
+        }
+        if !notices.is_empty() && self.losses.notices.deadline().is_none() {
+            self.tree.stderr().release();
+        }
+    }
+
+    /// Prepares for the repetition of a lost worker's task. Returns the files that it was writing.
+    fn clean_up_task(&mut self, worker: Pid) -> LeftFiles {
+        let mut files = LeftFiles::default();
         if self.pools.workers.is_exempt(worker) {
             self.refresh_active();
             let removed = self.pools.creations.remove(&self.tree, worker);
-            if !removed.is_empty() {
-                clauses = format!("; removed the incomplete {}", removed.join(", "));
-            }
-            clauses += &incomplete_task_files(&self.tree, worker);
+            files = incomplete_task_files(&self.tree, worker);
+            files.removed.extend(removed);
         }
         // They would compete with those of the repeated task.
         let children = Command::led_by(&Vec::from_iter(children_of(worker)));
         self.aftermath.kill(&children);
-        clauses
+        files
     }
 
     /// An ancestor that is traced for its CPU time gets its trap when it restarts its wait. It must

@@ -5,6 +5,7 @@ mod aftermath;
 mod cleanup;
 mod command;
 mod ignored;
+mod notices;
 mod outputs;
 mod paused;
 mod pipelines;
@@ -22,7 +23,8 @@ use std::time::{Duration, Instant};
 
 pub(super) use self::aftermath::Aftermath;
 pub(super) use self::command::Command;
-pub(super) use self::outputs::{incomplete_files, incomplete_task_files};
+pub(super) use self::notices::{Circumstances, LostProcess, Notice, Notices};
+pub(super) use self::outputs::{LeftFiles, incomplete_files, incomplete_task_files};
 pub(super) use self::stall::Verdict;
 pub(super) use self::watch::Watch;
 use crate::config::links::LinksConf;
@@ -51,6 +53,7 @@ pub(super) struct Losses {
     probes: HashMap<Ipv4Addr, (Instant, bool)>,
     /// Entries expire, because pids are reused.
     lost: HashMap<Pid, Instant>,
+    pub(super) notices: Notices,
     /// A deferred write of some process has failed.
     pub(super) has_any_failed_write: bool,
 }

@@ -322,8 +322,10 @@ impl Warden {
         }
     }
 
-    /// Waits for the last reports of hosts and movers, and prints the summary.
+    /// Prints delayed messages, waits for the last reports of hosts and movers, and prints the summary.
     fn finish_summary(&mut self) {
+        let notices = self.losses.notices.take_all();
+        self.report_losses(notices);
         self.summary.take_if(|it| !it.has_output());
         let Some(elapsed) = self.summary.as_ref().map(|it| it.elapsed()) else {
             return;

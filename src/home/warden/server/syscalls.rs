@@ -221,7 +221,10 @@ impl Warden {
             Some(Request::Worker(op, worker, count)) => {
                 let response = self.pools.on_worker_request(op, worker, count);
                 self.summarize(|it| it.repeated_tasks += u64::from(op == WorkerOp::Repeated));
-                response
+                match op == WorkerOp::Repeated && self.losses.notices.is_combined(worker) {
+                    true => Response::Error(libc::EALREADY),
+                    false => response,
+                }
             }
             Some(Request::AddChildTime(is_system, ms)) => {
                 let ns = u64::from(ms) * 1_000_000;

@@ -33,6 +33,7 @@ impl Warden {
             self.returns.deadline(),
             self.pressure.deadline(),
             self.aftermath.deadline(),
+            self.losses.notices.deadline(),
             self.cpu_times.deadline(),
             self.checkpoints.deadlines().map(|(_, at)| at).min(),
             self.survivors.deadlines().map(|(_, at)| at).min(),
@@ -99,6 +100,8 @@ impl Warden {
         for pid in due(self.survivors.deadlines(), now) {
             self.renew_protection(pid, now);
         }
+        let notices = self.losses.notices.take_due(now);
+        self.report_losses(notices);
         if self.aftermath.deadline().is_some_and(|at| now >= at) {
             self.check_stalls();
         }

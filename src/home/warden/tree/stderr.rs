@@ -20,6 +20,8 @@ pub(crate) struct Stderr {
     path: Option<File>,
     /// The session of mosrun, if that had a controlling terminal.
     terminal_session: Option<i32>,
+    /// A duplicate, while a message is being delayed.
+    held: Mutex<Option<File>>,
     /// Threads that wait for room in a full pipe.
     writers: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -33,6 +35,7 @@ impl Stderr {
         Stderr {
             terminal_session: on_terminal.map(|it| it.session),
             path: options.open(format!("/proc/{mosrun}/fd/2")).ok(),
+            held: Mutex::default(),
             writers: Mutex::default(),
         }
     }
@@ -42,6 +45,7 @@ impl Stderr {
     pub(crate) fn write(&self, processes: &[Pid], text: &str) {
         let present = |pid: &Pid| tracked::copy_of_descriptor(pid.0, 2).ok();
         let file = (processes.iter().find_map(|pid| self.find_in(*pid)))
+            .or_else(|| self.held.lock().ok()?.as_ref()?.try_clone().ok())
             .or_else(|| self.reopen())
             .or_else(|| processes.iter().find_map(present).map(File::from));
         let Some(mut file) = file else { return };
@@ -56,6 +60,21 @@ impl Stderr {
             write();
         } else if let Ok(mut writers) = self.writers.lock() {
             writers.extend(std::thread::Builder::new().spawn(write));
+        }
+    }
+
+    /// Keeps it open until [`Stderr::release`], so that its reader waits for a delayed message about `pid`.
+    pub(crate) fn hold(&self, pid: Pid) {
+        if let Ok(mut held) = self.held.lock()
+            && held.is_none()
+        {
+            *held = self.find_in(pid).or_else(|| self.reopen());
+        }
+    }
+
+    pub(crate) fn release(&self) {
+        if let Ok(mut held) = self.held.lock() {
+            *held = None;
         }
     }
 
