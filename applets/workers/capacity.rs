@@ -16,6 +16,8 @@ const NEGLIGIBLE_FD_DIVISOR: u64 = 16;
 /// The warden allows fewer workers than the parent, mosd or mos-link (`lifecycle/checks.rs`).
 const WORKERS_PER_1000_FDS: u64 = 300;
 const RESERVED_FDS: u64 = 64;
+/// A deputy, and the thread of mos-software that serves a spawned worker.
+const PROCESSES_PER_WORKER: u64 = 2;
 /// For the user's shell, the processes and threads of mos, and movers.
 const RESERVED_PROCESSES: u64 = 64;
 /// The deputy of a minimal Python worker, its page tables, and its connections.
@@ -46,7 +48,7 @@ impl Capacity {
             remedy: "raise that limit",
         };
         let of_processes = Bound {
-            workers: processes.saturating_sub(RESERVED_PROCESSES),
+            workers: processes.saturating_sub(RESERVED_PROCESSES) / PROCESSES_PER_WORKER,
             resource: format!("the limit of {processes} processes (ulimit -u)"),
             remedy: "raise that limit",
         };
@@ -136,7 +138,7 @@ mod tests {
             assert_eq!(capacity.warning(fitting), None);
         };
         check(|it| it.hard_fd_limit = 1024, "ulimit -Hn", 288);
-        check(|it| it.process_limit = 512, "ulimit -u", 448);
+        check(|it| it.process_limit = 512, "ulimit -u", 224);
         check(|it| it.free_bytes = 1500 << 20, "memory", 500);
     }
 }
