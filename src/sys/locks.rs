@@ -60,7 +60,10 @@ pub fn locked_inodes(pid: i32) -> std::io::Result<Vec<u64>> {
 pub(crate) fn is_unlocked(pid: i32) -> bool {
     let tid = procfs::living(pid);
     let is_safe = |line: &str| one(line).is_some_and(|lock| lock.owner != Owner::Process);
-    let is_unlocked = |fd| match procfs::text(tid, &format!("fdinfo/{fd}")) {
+    let Ok(facts) = procfs::facts_reader(tid) else {
+        return false;
+    };
+    let is_unlocked = |fd| match facts(fd) {
         Ok(info) => {
             let mut locks = info.lines().filter_map(|line| line.strip_prefix("lock:"));
             locks.all(is_safe)

@@ -101,7 +101,7 @@ fn check_and_lease(
     process.require_libraries(&vmas);
     // The warden has just checked a new worker. Every process is checked again once it has stopped.
     match job.is_young {
-        true => shared::mark(job.pid, &mut vmas, job.filters),
+        true => shared::mark_with(job.pid, &mut vmas, job.filters, check::Fds::Skipped),
         false => refuse(shared::mark_and_check(
             job.pid,
             &mut vmas,

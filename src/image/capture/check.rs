@@ -76,13 +76,43 @@ pub fn why_not_together(pid: i32, areas: &[Area], expected_filters: u32) -> Opti
 /// As `why_not` for a list of processes: without a look at each other child of the parent, which takes 2 µs, and a thousand of them
 /// would look at each other a million times; nor at the descriptors of all processes.
 pub fn apparent(pid: i32, areas: &[Area], expected_filters: u32) -> Option<String> {
+    apparent_with(pid, areas, expected_filters, Fds::Read)
+}
+
+/// Whether a check reads the process's fds. If not, it can miss an obstacle.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Fds {
+    Read,
+    Skipped,
+}
+
+impl Fds {
+    /// For a check that a mover repeats. The workers of a pool inherit two fds for each earlier worker, so
+    /// reading them all would take a time in the square of the job's size.
+    pub(crate) fn in_job_of(processes: usize, pid: i32) -> Fds {
+        const MANY_PROCESSES: usize = 64;
+        const MANY_FDS: usize = 256;
+        match processes > MANY_PROCESSES && procfs::fd_table_size(pid).is_ok_and(|it| it > MANY_FDS)
+        {
+            true => Fds::Skipped,
+            false => Fds::Read,
+        }
+    }
+}
+
+pub(crate) fn apparent_with(
+    pid: i32,
+    areas: &[Area],
+    expected_filters: u32,
+    fds: Fds,
+) -> Option<String> {
     memory(areas)
         .or_else(|| state(pid, expected_filters))
         .or_else(|| locked(pid, areas))
         .or_else(|| shared_with_kin(pid))
         .or_else(|| common(pid, areas, expected_filters))
         .or_else(|| timers(pid))
-        .or_else(|| descriptors(pid, areas))
+        .or_else(|| (fds == Fds::Read).then(|| descriptors(pid, areas))?)
         .or_else(|| namespaces(pid))
 }
 

@@ -70,9 +70,12 @@ pub(crate) fn is_memory(path: &str) -> bool {
 
 /// Marks the mappings of a process at home that cannot be copied, because others may write to
 /// them or see its writes. `filters` is as for [`check::why_not`].
-pub(crate) fn mark(pid: i32, areas: &mut [Area], filters: u32) {
+pub(crate) fn mark(pid: i32, areas: &mut [Area], filters: u32, fds: check::Fds) {
     let shares_common = check::shares_common(pid, areas, filters);
-    let fds = LazyCell::new(|| procfs::fds(pid).unwrap_or_default());
+    let fds = LazyCell::new(|| match fds {
+        check::Fds::Read => procfs::fds(pid).unwrap_or_default(),
+        check::Fds::Skipped => Vec::new(),
+    });
     let is_written = |file: &FileArea| {
         let mut open = fds.iter().filter(|(_, path)| *path == file.path);
         open.any(|(fd, _)| procfs::writes(pid, *fd).unwrap_or(false))

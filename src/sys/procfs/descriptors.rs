@@ -1,6 +1,12 @@
 //! The descriptors of a process.
 
+use std::cell::RefCell;
+use std::io::Read;
+use std::os::fd::OwnedFd;
 use std::{fs, io};
+
+use rustix::fs::{Mode, OFlags, open, openat, readlinkat};
+use rustix::path::DecInt;
 
 use super::{bad, living, numbers, text};
 
@@ -17,15 +23,83 @@ pub fn descriptor(pid: i32, fd: i32) -> io::Result<String> {
 
 /// Open descriptors of a process and what each is: a path, `socket:[…]`, `anon_inode:[…]`, ….
 pub fn fds(pid: i32) -> io::Result<Vec<(i32, String)>> {
-    let dir = format!("/proc/{}/fd", living(pid));
-    let mut found = Vec::new();
-    for fd in numbers(&dir)? {
-        // A descriptor can be closed while we look.
-        if let Ok(target) = fs::read_link(format!("{dir}/{fd}")) {
-            found.push((fd, target.to_string_lossy().into_owned()));
-        }
+    STOPPED.with_borrow_mut(|stopped| match stopped {
+        Some(Stopped { pid: its, fds }) if *its == pid => match fds {
+            Some(fds) => Ok(fds.clone()),
+            None => Ok(fds.insert(read_fds(pid)?).clone()),
+        },
+        _ => read_fds(pid),
+    })
+}
+
+fn read_fds(pid: i32) -> io::Result<Vec<(i32, String)>> {
+    let path = format!("/proc/{}/fd", living(pid));
+    let (numbers, directory) = (numbers(&path)?, open_directory(&path)?);
+    // A descriptor can be closed while we look.
+    let with_target = |fd| {
+        let target = readlinkat(&directory, DecInt::new(fd), Vec::new()).ok()?;
+        Some((fd, target.to_string_lossy().into_owned()))
+    };
+    Ok(numbers.into_iter().filter_map(with_target).collect())
+}
+
+/// The kernel checks each component of a path in `/proc`, which takes as long as reading the entry.
+fn open_directory(path: &str) -> io::Result<OwnedFd> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    Ok(open(path, flags, Mode::empty())?)
+}
+
+struct Stopped {
+    pid: i32,
+    fds: Option<Vec<(i32, String)>>,
+}
+
+thread_local! {
+    static STOPPED: RefCell<Option<Stopped>> = const { RefCell::new(None) };
+}
+
+/// While this exists, the calling thread reads the [`fds`] of one process only once. The process must
+/// be stopped by the first read, and may then gain only fds that do not matter to the callers.
+#[must_use]
+pub(crate) struct FdsReadOnce(());
+
+impl FdsReadOnce {
+    pub(crate) fn new(pid: i32) -> FdsReadOnce {
+        STOPPED.set(Some(Stopped { pid, fds: None }));
+        FdsReadOnce(())
     }
-    Ok(found)
+}
+
+impl Drop for FdsReadOnce {
+    fn drop(&mut self) {
+        STOPPED.set(None);
+    }
+}
+
+/// Returns a function that reads the [`facts`] of each fd of a thread.
+pub(crate) fn facts_reader(tid: i32) -> io::Result<impl Fn(i32) -> io::Result<String>> {
+    const USUAL_LEN: usize = 256;
+    let directory = open_directory(&format!("/proc/{tid}/fdinfo"))?;
+    Ok(move |fd| {
+        let flags = OFlags::RDONLY | OFlags::CLOEXEC;
+        let mut file = fs::File::from(openat(&directory, DecInt::new(fd), flags, Mode::empty())?);
+        let mut bytes = vec![0; USUAL_LEN];
+        let len = file.read(&mut bytes)?;
+        bytes.truncate(len);
+        // The file is one record, so a shorter read has returned all of it.
+        if len == USUAL_LEN {
+            file.read_to_end(&mut bytes)?;
+        }
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    })
+}
+
+/// The number of fds for which a process's table has room.
+pub(crate) fn fd_table_size(pid: i32) -> io::Result<usize> {
+    let status = text(living(pid), "status")?;
+    let size = status.lines().find_map(|it| it.strip_prefix("FDSize:"));
+    size.and_then(|it| it.trim().parse().ok())
+        .ok_or_else(|| bad("status"))
 }
 
 /// The numbers of a process's descriptors.
@@ -108,6 +182,24 @@ mod tests {
     use std::os::fd::AsRawFd;
 
     use super::*;
+
+    #[test]
+    fn fds_are_read_once_only_while_the_guard_exists() {
+        let pid = std::process::id() as i32;
+        let guard = FdsReadOnce::new(pid);
+        fds(pid).unwrap();
+        let file = rustix::fs::memfd_create("read-once", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
+        let is_listed = || {
+            fds(pid)
+                .unwrap()
+                .iter()
+                .any(|(_, it)| it.contains("read-once"))
+        };
+        assert!(!is_listed());
+        drop(guard);
+        assert!(is_listed());
+        assert!(fd_table_size(pid).unwrap() > file.as_raw_fd() as usize);
+    }
 
     #[test]
     fn what_descriptors_are_for_is_told() {

@@ -176,6 +176,7 @@ impl<'a> Running<'a> {
         check: impl FnOnce(&mut Vec<Area>, &mut UnixStream) -> Result<(), Refusal>,
     ) -> Result<Stopped, Refusal> {
         let (job, since) = (self.process.job, Instant::now());
+        let _fds = procfs::FdsReadOnce::new(job.pid);
         let already_stopped = Vec::from_iter(job.start.map(|_| job.pid));
         let held = seize::seize_as(
             job.pid,

@@ -10,6 +10,7 @@ use std::path::Path;
 
 use crate::config::{Feature, Paths};
 use crate::home::mover::{FromMover, Leases, View};
+use crate::image::capture::check::Fds;
 use crate::image::capture::{copies, forwarded};
 use crate::image::format::areas;
 use crate::image::{Area, FileArea, Kind};
@@ -23,8 +24,13 @@ use crate::wire::refusal::Refusal;
 
 /// Marks the mappings that are forwarded whatever leases are available.
 pub(in crate::home) fn mark(pid: i32, areas: &mut [Area], filters: u32) {
+    mark_with(pid, areas, filters, Fds::Read);
+}
+
+/// Without its fds, a file that the process has open for writing is not marked. That file gets no lease.
+pub(in crate::home) fn mark_with(pid: i32, areas: &mut [Area], filters: u32, fds: Fds) {
     if Feature::RemoteShm.is_enabled() {
-        forwarded::mark(pid, areas, filters);
+        forwarded::mark(pid, areas, filters, fds);
     }
 }
 

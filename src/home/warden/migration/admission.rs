@@ -176,7 +176,9 @@ pub fn obstacle(tree: &Tree, movers: &Movers, pid: Pid) -> Option<String> {
     match shared::areas_to_check(pid.0) {
         Ok(areas) => lent::untraceable()
             .or_else(|| probe::obstacle("the home node"))
-            .or_else(|| check::apparent(pid.0, &areas, tree.job().filters))
+            .or_else(|| {
+                check::apparent_with(pid.0, &areas, tree.job().filters, tree.fds_to_check(pid))
+            })
             .or_else(|| tracing(process))
             // Only a mover can detect these.
             .or_else(|| last.filter(|why| attributes::keeps_home(why))),

@@ -40,7 +40,9 @@ use crate::home::mover::capture::shared;
 use crate::home::warden::exec::Execs;
 use crate::home::warden::placement::sampler::Sampler;
 use crate::home::warden::tree::Tree;
+use crate::image::Area;
 use crate::image::capture::check;
+use crate::image::format::shared_anonymous;
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::Notification;
 use crate::sys::{affinity, load, procfs, tracked};
@@ -204,6 +206,12 @@ impl Placement {
     }
 }
 
+fn has_obstacle(tree: &Tree, pid: Pid, areas: &[Area]) -> bool {
+    let (filters, fds) = (tree.job().filters, tree.fds_to_check(pid));
+    check::apparent_with(pid.0, areas, filters, fds).is_some()
+        || shared_anonymous::open_elsewhere(pid.0, areas, filters).is_some()
+}
+
 /// Adds the size of a candidate that is already running, or returns `None` if it should stay: a
 /// parent forks faster at home, and only a query about a worker can include a declared size.
 pub fn complete_forecast(
@@ -223,8 +231,7 @@ pub fn complete_forecast(
         && (is_worker || process.settings().needmem == 0)
         && !execs.is_deputy(candidate.pid)
         && procfs::children(pid).ok()?.is_empty()
-        && check::why_not_alone(pid, &shared::areas_to_check(pid).ok()?, tree.job().filters)
-            .is_none();
+        && !has_obstacle(tree, candidate.pid, &shared::areas_to_check(pid).ok()?);
     let bytes = may_leave.then(|| procfs::own_bytes(pid))?.ok()?;
     forecast.runs_with = Some(u32::try_from(bytes / 1000).unwrap_or(u32::MAX));
     Some(forecast)

@@ -21,6 +21,7 @@ pub use self::sessions::{Inherited, Sessions, ancestors};
 pub(crate) use self::stderr::Stderr;
 use crate::home::interface::Settings;
 use crate::home::mark;
+use crate::image::capture::check;
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::Notification;
 use crate::sys::{ancestry, procfs, sharers, tracked};
@@ -93,6 +94,11 @@ impl Tree {
 
     pub fn iter(&self) -> impl Iterator<Item = &Process> {
         self.processes.values()
+    }
+
+    /// Whether a preliminary check of `pid` reads its fds.
+    pub(crate) fn fds_to_check(&self, pid: Pid) -> check::Fds {
+        check::Fds::in_job_of(self.processes.len(), pid.0)
     }
 
     pub fn pids(&self) -> Vec<Pid> {
