@@ -39,6 +39,9 @@ const RATIO: f64 = 0.3;
 const SLOW_LINK: f64 = 40e6;
 const FAST_LINK: f64 = 300e6;
 const LARGE_BYTES: u64 = 256 << 10;
+/// A small point this long after the last is always compressed. That delays nothing noticeably, and a
+/// thousand workers may share the link.
+const RARE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The memory that a point has yet to examine, in bytes.
 #[derive(Clone, Copy, Default)]
@@ -86,6 +89,7 @@ pub struct Budget {
     /// The time of the longest point, and of a usual one with little new memory.
     longest: f64,
     usual: Option<f64>,
+    point_at: Instant,
 }
 
 impl Budget {
@@ -103,6 +107,7 @@ impl Budget {
             for_next_point: 0.0,
             longest: 0.0,
             usual: None,
+            point_at: now,
         }
     }
 
@@ -262,7 +267,7 @@ impl Budget {
 
     pub fn on_point(&mut self, cost: Cost, pending: Pending) {
         self.longest = self.longest.max(cost.time);
-        self.for_next_point = 0.0;
+        (self.for_next_point, self.point_at) = (0.0, self.since);
         if pending.new < LARGE_BYTES {
             let usual = self.usual.unwrap_or(cost.time);
             self.usual = Some(0.75 * usual + 0.25 * cost.time);
@@ -312,8 +317,10 @@ impl Budget {
 
     pub fn should_compress(&self, pending: Pending) -> bool {
         let is_large = pending.new >= LARGE_BYTES || pending.changed >= 32 * LARGE_BYTES;
+        let is_rare = self.since >= self.point_at + RARE_INTERVAL;
         self.has_job == Some(true)
-            && self.link.speed() < if is_large { FAST_LINK } else { SLOW_LINK }
+            && (self.link.speed() < if is_large { FAST_LINK } else { SLOW_LINK }
+                || is_rare && !is_large)
     }
 }
 
@@ -453,12 +460,16 @@ mod tests {
     }
 
     #[test]
-    fn small_points_are_compressed_only_for_a_slow_link() {
+    fn small_points_are_compressed_only_for_a_slow_link_or_if_rare() {
         let [small, large] = [4096, 1 << 20].map(|new| Pending { new, changed: 0 });
         let mut budget = laptop(Mode::Implied);
         assert!(budget.should_compress(small));
         budget.on_request(Sample::new(9_000_000, ms(100)));
         assert!(!budget.should_compress(small) && budget.should_compress(large));
+        budget.charge(budget.since + RARE_INTERVAL, Cost::ZERO);
+        assert!(budget.should_compress(small));
+        budget.on_point(Cost::ZERO, small);
+        assert!(!budget.should_compress(small));
         budget.has_job = Some(false);
         assert!(!budget.should_compress(large));
     }
