@@ -60,18 +60,23 @@ pub fn locked_inodes(pid: i32) -> std::io::Result<Vec<u64>> {
 pub(crate) fn is_unlocked(pid: i32) -> bool {
     let tid = procfs::living(pid);
     let is_safe = |line: &str| one(line).is_some_and(|lock| lock.owner != Owner::Process);
-    let Ok(facts) = procfs::facts_reader(tid) else {
-        return false;
-    };
-    let is_unlocked = |fd| match facts(fd) {
+    let is_unlocked = |fd| match procfs::text(tid, &format!("fdinfo/{fd}")) {
         Ok(info) => {
             let mut locks = info.lines().filter_map(|line| line.strip_prefix("lock:"));
             locks.all(is_safe)
         }
         // Another thread has closed it, unless this one has exited.
-        Err(error) => error.kind() == ErrorKind::NotFound && procfs::living(pid) == tid,
+        Err(error) => error.kind() == ErrorKind::NotFound,
     };
-    procfs::descriptors(pid).is_ok_and(|fds| !fds.is_empty() && fds.into_iter().all(is_unlocked))
+    // A pool's worker may have thousands of these, and a link is read in half the time.
+    let has_no_file = |target: &str| target.starts_with("pipe:[") || target.starts_with("socket:[");
+    let Ok(fds) = procfs::targets(tid) else {
+        return false;
+    };
+    !fds.is_empty()
+        && (fds.iter())
+            .all(|(fd, target)| target.as_deref().is_some_and(has_no_file) || is_unlocked(fd))
+        && procfs::living(pid) == tid
 }
 
 /// `1: POSIX  ADVISORY  WRITE 359 00:13:11691 0 EOF`

@@ -14,7 +14,7 @@ use super::errno::gone;
 pub(crate) use super::maps::parse_mapping;
 pub use super::maps::{Mapping, Maps, file_mapping, maps, swapped_shared};
 use super::turn;
-pub(crate) use descriptors::{FdsReadOnce, facts_reader, fd_path, fd_table_size};
+pub(crate) use descriptors::{FdsReadOnce, fd_path, fd_table_size, targets};
 pub use descriptors::{
     Listed, blocks, descriptor, descriptors, facts, fds, how_open, listed, open_file,
     transfers_directly, writes,

@@ -88,12 +88,10 @@ pub(crate) enum Fds {
 
 impl Fds {
     /// For a check that a mover repeats. The workers of a pool inherit two fds for each earlier worker, so
-    /// reading them all would take a time in the square of the job's size.
-    pub(crate) fn in_job_of(processes: usize, pid: i32) -> Fds {
-        const MANY_PROCESSES: usize = 64;
-        const MANY_FDS: usize = 256;
-        match processes > MANY_PROCESSES && procfs::fd_table_size(pid).is_ok_and(|it| it > MANY_FDS)
-        {
+    /// reading them all takes a time in the square of the pool's size.
+    pub(crate) fn unless_many(pid: i32) -> Fds {
+        const MANY: usize = 256;
+        match procfs::fd_table_size(pid).is_ok_and(|it| it > MANY) {
             true => Fds::Skipped,
             false => Fds::Read,
         }

@@ -1,11 +1,9 @@
 //! The descriptors of a process.
 
 use std::cell::RefCell;
-use std::io::Read;
-use std::os::fd::OwnedFd;
 use std::{fs, io};
 
-use rustix::fs::{Mode, OFlags, open, openat, readlinkat};
+use rustix::fs::{Mode, OFlags, open, readlinkat};
 use rustix::path::DecInt;
 
 use super::{bad, living, numbers, text};
@@ -33,20 +31,25 @@ pub fn fds(pid: i32) -> io::Result<Vec<(i32, String)>> {
 }
 
 fn read_fds(pid: i32) -> io::Result<Vec<(i32, String)>> {
-    let path = format!("/proc/{}/fd", living(pid));
-    let (numbers, directory) = (numbers(&path)?, open_directory(&path)?);
-    // A descriptor can be closed while we look.
-    let with_target = |fd| {
-        let target = readlinkat(&directory, DecInt::new(fd), Vec::new()).ok()?;
-        Some((fd, target.to_string_lossy().into_owned()))
-    };
-    Ok(numbers.into_iter().filter_map(with_target).collect())
+    let all = targets(living(pid))?.into_iter();
+    Ok(all.filter_map(|(fd, target)| Some((fd, target?))).collect())
 }
 
-/// The kernel checks each component of a path in `/proc`, which takes as long as reading the entry.
-fn open_directory(path: &str) -> io::Result<OwnedFd> {
-    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    Ok(open(path, flags, Mode::empty())?)
+/// The fds of a thread, and their links. A link is missing if its fd has just been closed, or its path is too long.
+pub(crate) fn targets(tid: i32) -> io::Result<Vec<(i32, Option<String>)>> {
+    let path = format!("/proc/{tid}/fd");
+    let numbers = numbers(&path)?;
+    // The kernel checks each component of a path in `/proc`, which takes as long as reading the link.
+    let directory = open(
+        &path,
+        OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?;
+    let with_target = |fd| {
+        let target = readlinkat(&directory, DecInt::new(fd), Vec::new());
+        (fd, target.ok().map(|it| it.to_string_lossy().into_owned()))
+    };
+    Ok(numbers.into_iter().map(with_target).collect())
 }
 
 struct Stopped {
@@ -74,24 +77,6 @@ impl Drop for FdsReadOnce {
     fn drop(&mut self) {
         STOPPED.set(None);
     }
-}
-
-/// Returns a function that reads the [`facts`] of each fd of a thread.
-pub(crate) fn facts_reader(tid: i32) -> io::Result<impl Fn(i32) -> io::Result<String>> {
-    const USUAL_LEN: usize = 256;
-    let directory = open_directory(&format!("/proc/{tid}/fdinfo"))?;
-    Ok(move |fd| {
-        let flags = OFlags::RDONLY | OFlags::CLOEXEC;
-        let mut file = fs::File::from(openat(&directory, DecInt::new(fd), flags, Mode::empty())?);
-        let mut bytes = vec![0; USUAL_LEN];
-        let len = file.read(&mut bytes)?;
-        bytes.truncate(len);
-        // The file is one record, so a shorter read has returned all of it.
-        if len == USUAL_LEN {
-            file.read_to_end(&mut bytes)?;
-        }
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
-    })
 }
 
 /// The number of fds for which a process's table has room.

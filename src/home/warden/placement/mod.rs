@@ -207,7 +207,7 @@ impl Placement {
 }
 
 fn has_obstacle(tree: &Tree, pid: Pid, areas: &[Area]) -> bool {
-    let (filters, fds) = (tree.job().filters, tree.fds_to_check(pid));
+    let (filters, fds) = (tree.job().filters, check::Fds::unless_many(pid.0));
     check::apparent_with(pid.0, areas, filters, fds).is_some()
         || shared_anonymous::open_elsewhere(pid.0, areas, filters).is_some()
 }

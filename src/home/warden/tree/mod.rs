@@ -96,9 +96,13 @@ impl Tree {
         self.processes.values()
     }
 
-    /// Whether a preliminary check of `pid` reads its fds.
+    /// Whether a listing of the job reads the fds of `pid`.
     pub(crate) fn fds_to_check(&self, pid: Pid) -> check::Fds {
-        check::Fds::in_job_of(self.processes.len(), pid.0)
+        const MANY_PROCESSES: usize = 64;
+        match self.processes.len() > MANY_PROCESSES {
+            true => check::Fds::unless_many(pid.0),
+            false => check::Fds::Read,
+        }
     }
 
     pub fn pids(&self) -> Vec<Pid> {
