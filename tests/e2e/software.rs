@@ -173,6 +173,11 @@ fn stores_through_a_mapping_are_seen() {
 }
 
 #[test]
+fn the_status_of_a_file_outlasts_readers_but_not_writers() {
+    compare("examined");
+}
+
+#[test]
 fn a_close_releases_a_record_lock() {
     compare("locked");
 }

@@ -15,6 +15,7 @@ mod selection;
 mod survey;
 mod view;
 mod watches;
+mod writers;
 
 use std::io;
 use std::os::fd::AsRawFd;

@@ -8,22 +8,23 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::fs::inotify::WatchFlags;
-use rustix::fs::{Access, access};
 
 use super::polling::{Outdated, Polling};
 use super::watches::{ON_NAMES, Subscriber, Watch};
+use super::writers::WriterCheck;
 use crate::cache::software::{Change, EntryId, ServiceFd};
 use crate::sys::file_status::{encode_stat, have_mounts_changed};
 use crate::sys::openers::own_path;
-use crate::sys::{filesystems, lease, limits};
+use crate::sys::{filesystems, limits};
 
 const MOUNTS: &str = "/proc/self/mountinfo";
 /// A new host receives all changes in one frame.
@@ -47,12 +48,20 @@ struct Watched {
 enum State {
     /// With the ID of its listing, and whether that has been touched.
     Directory(Option<(EntryId, bool)>),
-    /// A file whose contents were sent, and its status then.
-    Open(Arc<File>, Vec<u8>),
+    Local(LocalFile),
     /// A file on shared storage whose contents were sent.
     Sent,
-    /// A link, or a file of which only the status was sent.
+    /// A link, or a file on shared storage of which only the status was sent.
     Closed,
+}
+
+/// What lets the entry of a local file outlast opens for reading.
+pub(super) struct LocalFile {
+    /// The file stays open only if its contents were sent.
+    pub opened: Option<Arc<File>>,
+    /// The `struct stat` that was sent.
+    pub stat: Vec<u8>,
+    pub writers: WriterCheck,
 }
 
 pub(super) struct Registry {
@@ -73,18 +82,6 @@ pub(super) struct Registry {
     changes: Vec<Change>,
     touches: usize,
     next_id: u32,
-}
-
-/// Whether nobody has a file open for writing. Another user's file has no lease, and passes if this
-/// user cannot write it.
-pub(super) fn has_no_writer(file: &File) -> bool {
-    match lease::take(file) {
-        Ok(()) => lease::give_back(file).is_ok(),
-        Err(error) => {
-            error.kind() == ErrorKind::PermissionDenied
-                && access(own_path(file), Access::WRITE_OK).is_err()
-        }
-    }
 }
 
 impl Registry {
@@ -114,7 +111,10 @@ impl Registry {
     }
 
     pub(super) fn has_contents(&self, path: &Path) -> bool {
-        matches!(self.state(path), Some(State::Open(..) | State::Sent))
+        match self.state(path) {
+            Some(State::Local(file)) => file.opened.is_some(),
+            state => matches!(state, Some(State::Sent)),
+        }
     }
 
     pub(super) fn has_listing(&self, path: &Path) -> bool {
@@ -200,10 +200,9 @@ impl Registry {
         })
     }
 
-    /// Lets an added file's entry outlast opens for reading.
-    pub(super) fn set_open(&mut self, path: &Path, file: Arc<File>, stat: Vec<u8>) {
+    pub(super) fn set_local(&mut self, path: &Path, file: LocalFile) {
         if let Some(entry) = self.entries.get_mut(path.as_os_str()) {
-            entry.state = State::Open(file, stat);
+            entry.state = State::Local(file);
         }
     }
 
@@ -299,15 +298,32 @@ impl Registry {
         self.read_events();
         for watch in std::mem::take(&mut self.used) {
             for path in self.paths.get(&watch).cloned().unwrap_or_default() {
-                let is_unchanged = matches!(self.state(&path), Some(State::Open(file, stat))
-                    if has_no_writer(file) && file.metadata().is_ok_and(|it| encode_stat(&it) == *stat));
-                if !is_unchanged {
+                if !self.is_unchanged(&path, watch) {
                     self.revoke(&path);
                 }
             }
         }
         // A writer may have closed its file just before the check.
         self.read_events();
+    }
+
+    /// Whether the entry of a file that has been opened or read is still true.
+    fn is_unchanged(&self, path: &Path, watch: Watch) -> bool {
+        let Some(State::Local(known)) = self.state(path) else {
+            return false;
+        };
+        let is_same = |it: io::Result<Metadata>| it.is_ok_and(|it| encode_stat(&it) == known.stat);
+        if let Some(file) = &known.opened {
+            return known.writers.passes(file) && is_same(file.metadata());
+        }
+        // The path may lead to another file by now, even to a FIFO.
+        let reopen = || {
+            let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK | libc::O_NOCTTY;
+            let file = File::options().read(true).custom_flags(flags).open(path);
+            file.ok().filter(|it| is_same(it.metadata()))
+        };
+        (known.writers == WriterCheck::Unwritable || self.watches.has_no_writer(watch, reopen))
+            && is_same(path.symlink_metadata())
     }
 
     pub(super) fn read_events(&mut self) {

@@ -14,7 +14,8 @@ use rustix::fs::{Access, access};
 use super::index::is_compiled;
 use super::installed::{holds_packages, is_installed, is_private};
 use super::packs::{Draft, Origin, PackFile};
-use super::registry::{Registry, has_no_writer};
+use super::registry::{LocalFile, Registry};
+use super::writers::WriterCheck;
 use crate::cache::content::loadable_len;
 use crate::cache::software::{Entry, EntryId, EntryKind, Head, ServiceFd};
 use crate::sys::abi::{PROT_EXEC, PROT_READ, PROT_WRITE};
@@ -317,32 +318,39 @@ impl Survey<'_> {
         contents: Contents,
         on: Filesystem,
     ) -> Option<(Metadata, EntryKind)> {
-        if on.is_local() && !has_no_writer(&file) {
-            return None;
-        }
-        let status = file.metadata().ok().filter(Metadata::is_file)?;
+        let check = match on.is_local() {
+            true => Some(WriterCheck::passed_by(&file)?),
+            false => None,
+        };
+        let mut status = file.metadata().ok().filter(Metadata::is_file)?;
         if on.is_shared() && !is_settled(&status) {
             return None;
         }
         if on.is_local() && writers::is_stacked(&file).unwrap_or(true) {
             self.stacked.push((path.to_owned(), status.ino()));
         }
-        if !self.may_send(path, &status, contents) {
-            return Some((status, EntryKind::File(None)));
+        let mut head = None;
+        if self.may_send(path, &status, contents) {
+            // Otherwise each read must update the access time.
+            if on.is_local() && !on.is_noatime() && !on.is_relatime() {
+                return None;
+            }
+            head = Some(self.read(path, &file, (status.len(), on))?);
+            match on.is_shared() {
+                true => self.registry.set_sent(path),
+                // The read may have updated it.
+                false => status = file.metadata().ok()?,
+            }
         }
-        // Otherwise each read must update the access time.
-        if on.is_local() && !on.is_noatime() && !on.is_relatime() {
-            return None;
+        if let Some(writers) = check {
+            let known = LocalFile {
+                opened: head.map(|_| file),
+                stat: encode_stat(&status),
+                writers,
+            };
+            self.registry.set_local(path, known);
         }
-        let head = self.read(path, &file, (status.len(), on))?;
-        if on.is_shared() {
-            self.registry.set_sent(path);
-            return Some((status, EntryKind::File(Some(head))));
-        }
-        // The read may have updated it.
-        let status = file.metadata().ok()?;
-        self.registry.set_open(path, file, encode_stat(&status));
-        Some((status, EntryKind::File(Some(head))))
+        Some((status, EntryKind::File(head)))
     }
 
     fn read(

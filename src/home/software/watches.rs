@@ -1,7 +1,7 @@
 //! One inotify instance for all the jobs of a service, so that a file takes one watch however many use it.
 
-use std::collections::{BTreeSet, HashMap};
-use std::fs;
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::fs::{self, File};
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -10,6 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
+
+use super::writers::WriterCheck;
 
 /// The share of the user's inotify watches that a service may take.
 const WATCH_DIVISOR: usize = 4;
@@ -40,6 +42,8 @@ pub(super) struct Events {
 struct State {
     subscribers: HashMap<Watch, Vec<SubscriberId>>,
     pending: HashMap<SubscriberId, Events>,
+    /// The files in which a job has found no writer, and which nobody has opened since.
+    without_writer: HashSet<Watch>,
     last_id: u64,
     /// The calls of inotify_add_watch(2) in progress. Each may return one of `unused`, which must
     /// therefore stay until then.
@@ -117,6 +121,7 @@ impl Watches {
 
 impl State {
     fn on_lost_events(&mut self) {
+        self.without_writer.clear();
         for events in self.pending.values_mut() {
             events.are_incomplete = true;
         }
@@ -127,6 +132,9 @@ impl State {
         if name.is_some() && flags.bits() & ON_NAMES.bits() == 0 {
             // If that file matters, it has its own watch.
             return;
+        }
+        if flags.contains(ReadFlags::OPEN) {
+            self.without_writer.remove(&watch);
         }
         for id in self.subscribers.get(&watch).into_iter().flatten() {
             let events = self.pending.entry(*id).or_default();
@@ -146,6 +154,7 @@ impl State {
         others.retain(|it| *it != id);
         if others.is_empty() {
             self.subscribers.remove(&watch);
+            self.without_writer.remove(&watch);
             self.unused.push(watch);
         }
     }
@@ -188,6 +197,25 @@ impl Subscriber {
         let mut state = self.watches.state();
         state.unsubscribe(self.id, watch);
         self.watches.remove_unused(&mut state);
+    }
+
+    /// Whether a watched local file has no writer from the opens that [`Subscriber::take_events`] has
+    /// reported. The check needs an `open` of its own, which is an event for each job. The jobs share
+    /// the result, since they would otherwise keep checking each other's checks.
+    pub(super) fn has_no_writer(&self, watch: Watch, open: impl FnOnce() -> Option<File>) -> bool {
+        if self.watches.state().without_writer.contains(&watch) {
+            return true;
+        }
+        let Some(file) = open() else {
+            return false;
+        };
+        let mut state = self.watches.state();
+        self.watches.distribute(&mut state);
+        let has_none = WriterCheck::Lease.passes(&file);
+        if has_none {
+            state.without_writer.insert(watch);
+        }
+        has_none
     }
 
     /// Has every change that was complete when this was called.

@@ -207,6 +207,38 @@ def mapped():
     in_turns(changes, lambda: [read(path(n)) for n in (1, 2, 1, 2)])
 
 
+def examined():
+    """The manifest has only the status of these files. Reads leave their entries, and stores do not."""
+    names = [f"project/{n}.py" for n in range(20)]
+    os.makedirs("project/__pycache__")
+    for name in names:
+        Path(name).write_text("text")
+    install()
+    mark_as_read("project")
+    misses, mappings, times = [], [], set()
+
+    def look():
+        for _ in range(2):
+            found = {os.stat(it).st_mtime_ns for it in names}
+        misses.append(logged("not in the manifest: project/"))
+        assert len(misses) < 5 or misses[0] == misses[2], misses
+        is_new = not found <= times
+        times.update(found)
+        return is_new
+
+    def read_all():
+        assert all(read(it) == b"text" for it in names)
+
+    def map_one():
+        with open(names[3], "r+b") as file:
+            mappings.append(mmap.mmap(file.fileno(), 0))
+
+    def store():
+        mappings[0][0] = 64
+
+    in_turns([read_all, read_all, map_one, store], look)
+
+
 def locked():
     install()
 
