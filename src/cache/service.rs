@@ -118,6 +118,24 @@ impl Service {
         self.reply()
     }
 
+    /// The digest that mosd remembers for contents of this `name`, or else that from `compute`. The
+    /// name must change with the contents. `part` is any file that they come from.
+    pub(crate) fn remembered_digest(
+        &mut self,
+        name: HomeFile,
+        part: &File,
+        compute: impl FnOnce() -> Option<Digest>,
+    ) -> Option<Digest> {
+        let len = name.size;
+        self.send(&Request::Digest(name, Kind::Program, len), Some(part));
+        if let Some((Reply::Digest(digest), _)) = self.reply() {
+            return Some(digest);
+        }
+        let digest = compute();
+        self.send(&digest.map_or(Request::Release, Request::Computed), None);
+        digest
+    }
+
     /// Caches a sealed file that this node has made.
     pub(crate) fn insert(&mut self, content: Content, file: &File) {
         let request = Request::Insert {

@@ -62,6 +62,16 @@ pub(crate) fn write_back(file: &File) -> io::Result<()> {
     }
 }
 
+/// Like [`write_back`] for a file on a local disk, but without a flush of the disk's cache.
+pub(crate) fn clean_pages(file: &File) -> io::Result<()> {
+    let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE
+        | libc::SYNC_FILE_RANGE_WRITE
+        | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    // SAFETY: takes no pointers.
+    let result = unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) };
+    check(i64::from(result)).map(drop)
+}
+
 pub(crate) fn is_sealed(file: &File) -> bool {
     fcntl_get_seals(file).is_ok_and(|it| it.contains(SealFlags::WRITE | SealFlags::SHRINK))
 }

@@ -90,6 +90,22 @@ fn a_later_job_gets_the_same_pieces_at_once() {
 }
 
 #[test]
+fn home_reads_only_the_changed_pieces_for_a_later_job() {
+    let script = r#"
+        case $(stat -fc %T .) in tmpfs|overlay*) skip "a temporary directory on a plain disk";; esac
+        mkdir job; cd job
+        has_ended() { [ "$(python3 $program watches 0)" = "0 0" ]; }
+        job() { until_ok has_ended; set -- $(mosrun python3 $program remembered 2); result=$1 read=$2; }
+        job; [ $result = True -a $read -ge 4 ] || fail "the first job: $result, $read MB"
+        job; [ $result = True -a $read -le 1 ] || fail "a later job: $result, $read MB"
+        file=lib/package/large/7.dat; touch -r $file ../times
+        echo changed | dd of=$file conv=notrunc status=none; touch -r ../times $file
+        job; [ $result = True -a $read -le 2 ] || fail "after a change: $result, $read MB"
+    "#;
+    run(isolated(MOS), &format!("program='{PROGRAM}'{script}"));
+}
+
+#[test]
 fn the_metadata_of_all_distributions_arrives_in_bulk() {
     compare("metadata");
 }

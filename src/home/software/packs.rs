@@ -1,22 +1,25 @@
 //! The results of all surveys, as files to offer to hosts.
 //!
 //! The contents of installed files are not kept. They are read again for a node that needs them.
+//! mosd remembers the digest of a pack by the versions of its files, so a later job need not read them.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::Ipv4Addr;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use crate::cache::content::{Content, Digest, Kind};
 use crate::cache::protocol::Offered;
 use crate::cache::provider::Provider;
+use crate::cache::service::Service;
 use crate::cache::software::{Entry, MAGIC, Pack};
 use crate::image::FileArea;
 use crate::image::transfer::cached_files::{self, Candidate};
 use crate::sys::mem::word64;
 use crate::sys::openers::own_path;
-use crate::sys::{unix, unseen};
+use crate::sys::{unix, unseen, writers};
 use crate::wire::codec;
 use crate::wire::control::HomeFile;
 
@@ -50,38 +53,110 @@ enum Part {
 pub(super) struct Draft {
     pub entries: Vec<Entry>,
     parts: Vec<Part>,
-    hasher: blake3::Hasher,
+    /// The size of the contents.
+    size: u64,
+    /// Has the contents up to the first of `unread`. `None` after a read has failed.
+    hasher: Option<blake3::Hasher>,
+    /// The last parts, with their lengths.
+    unread: Vec<(Arc<File>, u64)>,
+    /// Hashes the versions of all parts, for as long as those identify the contents.
+    versions: Option<blake3::Hasher>,
 }
 
 impl Default for Draft {
     fn default() -> Draft {
-        let mut draft = Draft {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(MAGIC);
+        Draft {
             entries: Vec::new(),
-            parts: Vec::new(),
-            hasher: blake3::Hasher::new(),
-        };
-        draft.append(MAGIC.to_vec(), None);
-        draft
+            parts: vec![Part::Bytes(MAGIC.to_vec())],
+            size: MAGIC.len() as u64,
+            hasher: Some(hasher.clone()),
+            unread: Vec::new(),
+            versions: Some(hasher),
+        }
     }
 }
 
 impl Draft {
-    /// The size of the contents.
     pub(super) fn size(&self) -> u64 {
-        self.hasher.count()
+        self.size
     }
 
     pub(super) fn has_contents(&self) -> bool {
-        self.size() > MAGIC.len() as u64
+        self.size > MAGIC.len() as u64
     }
 
     /// Keeps `data`, unless it can be read again from `origin`.
     pub(super) fn append(&mut self, data: Vec<u8>, origin: Option<Origin>) {
-        self.hasher.update(&data);
+        self.versions = None;
+        self.hash_unread();
+        if let Some(hasher) = &mut self.hasher {
+            hasher.update(&data);
+        }
+        self.size += data.len() as u64;
         self.parts.push(match origin {
             Some(origin) => Part::File(origin, data.len() as u64),
             None => Part::Bytes(data),
         });
+    }
+
+    /// Appends the first `len` bytes of a local file, whose `version` changes with its contents.
+    pub(super) fn append_unread(&mut self, file: &Arc<File>, version: &HomeFile, len: u64) {
+        if let Some(versions) = &mut self.versions {
+            versions.update(&codec::encode(&(version, len)));
+        }
+        self.size += len;
+        self.unread.push((Arc::clone(file), len));
+        (self.parts).push(Part::File(Origin::Open(Arc::clone(file)), len));
+    }
+
+    fn hash_unread(&mut self) {
+        let mut buffer = Vec::new();
+        for (file, len) in std::mem::take(&mut self.unread) {
+            buffer.resize(len as usize, 0);
+            let is_read = (self.versions.is_none() || expose_stores(&file).is_ok())
+                && file.read_exact_at(&mut buffer, 0).is_ok();
+            match &mut self.hasher {
+                Some(hasher) if is_read => drop(hasher.update(&buffer)),
+                _ => self.hasher = None,
+            }
+        }
+    }
+
+    /// Reads nothing if an earlier job has had the same versions. `None` if the pack has no contents,
+    /// or if a file could not be read. The deputy then reads these files.
+    fn digest(&mut self, cache: &mut Service) -> Option<Digest> {
+        let name = self.versions.as_ref().map(|it| {
+            let hash = *it.finalize().as_bytes();
+            // No file has this home.
+            HomeFile {
+                home: Ipv4Addr::UNSPECIFIED,
+                name: (word64(&hash, 0), word64(&hash, 8)),
+                size: self.size,
+                changed: [word64(&hash, 16), word64(&hash, 24)],
+            }
+        });
+        let first = self.unread.first().map(|(file, _)| Arc::clone(file));
+        let has_contents = self.has_contents();
+        let mut compute = || {
+            self.hash_unread();
+            Some(self.hasher.as_ref()?.finalize().into())
+        };
+        match name.zip(first) {
+            _ if !has_contents => None,
+            Some((name, first)) => cache.remembered_digest(name, &first, compute),
+            None => compute(),
+        }
+    }
+}
+
+/// No lease has excluded a writer of another user's file. Its store to a page that is dirty already
+/// would leave the change time as it is.
+fn expose_stores(file: &File) -> io::Result<()> {
+    match file.metadata()?.uid() == unix::euid() {
+        true => Ok(()),
+        false => writers::clean_pages(file),
     }
 }
 
@@ -192,6 +267,7 @@ impl PackFile {
 pub(super) struct Packs {
     packs: Vec<(Pack, Vec<Arc<PackFile>>)>,
     bytes: u64,
+    cache: Option<Service>,
 }
 
 impl Packs {
@@ -202,7 +278,7 @@ impl Packs {
     /// `is_shared` says that all its contents are on shared storage.
     pub(super) fn add(
         &mut self,
-        draft: Draft,
+        mut draft: Draft,
         is_shared: bool,
         mut files: Vec<PackFile>,
         home: Ipv4Addr,
@@ -215,7 +291,7 @@ impl Packs {
             (table, len),
             home,
         ));
-        let contents = draft.has_contents().then(|| draft.hasher.finalize().into());
+        let contents = draft.digest(self.cache.get_or_insert_with(Service::connect));
         files.extend(contents.map(|digest| PackFile {
             follows_table: is_shared,
             ..PackFile::of_parts(draft.parts, (digest, size), home)

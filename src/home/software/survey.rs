@@ -18,13 +18,16 @@ use super::registry::{LocalFile, Registry};
 use super::writers::WriterCheck;
 use crate::cache::content::loadable_len;
 use crate::cache::software::{Entry, EntryId, EntryKind, Head, ServiceFd};
+use crate::image::transfer::cached_files;
 use crate::sys::abi::{PROT_EXEC, PROT_READ, PROT_WRITE};
 use crate::sys::file_status::{can_map, encode_stat, read_dirents};
 use crate::sys::filesystems::Filesystem;
 use crate::sys::openers::own_path;
 use crate::sys::sharers::SharedMappings;
 use crate::sys::writers::{self, is_settled};
+use crate::wire::control::HomeFile;
 
+const ELF_MAGIC: [u8; 4] = *b"\x7fELF";
 const MAX_LINKS: usize = 40;
 const MAX_LISTING: usize = 512 << 10;
 pub(super) const MAX_FILE: u64 = 2 << 20;
@@ -335,7 +338,7 @@ impl Survey<'_> {
             if on.is_local() && !on.is_noatime() && !on.is_relatime() {
                 return None;
             }
-            head = Some(self.read(path, &file, (status.len(), on))?);
+            head = Some(self.read(path, &file, (&status, on), contents)?);
             match on.is_shared() {
                 true => self.registry.set_sent(path),
                 // The read may have updated it.
@@ -357,9 +360,13 @@ impl Survey<'_> {
         &mut self,
         path: &Path,
         file: &Arc<File>,
-        (size, on): (u64, Filesystem),
+        (status, on): (&Metadata, Filesystem),
+        contents: Contents,
     ) -> Option<Head> {
-        let loadable = loadable_len(file);
+        // This read updates the access time, so that later ones leave the entry's status true.
+        let (size, mut magic) = (status.len(), [0; ELF_MAGIC.len()]);
+        file.read_at(&mut magic, 0).ok()?;
+        let loadable = (magic == ELF_MAGIC).then(|| loadable_len(file)).flatten();
         let len = match loadable.is_some() || size > MAX_FILE {
             true if on.is_shared() => 0,
             true => size.min(SHORT_HEAD),
@@ -368,8 +375,15 @@ impl Survey<'_> {
         if self.found.size() > MAX_CONTENTS {
             return None;
         }
-        let mut data = vec![0; len as usize];
-        file.read_exact_at(&mut data, 0).ok()?;
+        let version = match contents {
+            Contents::Installed if on.is_local() => reliable_version(file, status, self.home),
+            _ => None,
+        };
+        let mut data = Vec::new();
+        if version.is_none() {
+            data.resize(len as usize, 0);
+            file.read_exact_at(&mut data, 0).ok()?;
+        }
         self.bytes += len;
         let is_installed = self.installed_status(path).is_some();
         let (fd, origin, draft) = match on.is_shared() {
@@ -385,8 +399,11 @@ impl Survey<'_> {
             ),
         };
         let offset = draft.size();
-        // A project's files are few, and may well change before another node asks.
-        draft.append(data, is_installed.then(|| origin.clone()));
+        match version {
+            Some(version) => draft.append_unread(file, &version, len),
+            // A project's files are few, and may well change before another node asks.
+            None => draft.append(data, is_installed.then(|| origin.clone())),
+        }
         let is_mappable = loadable.is_some()
             && [PROT_EXEC, PROT_WRITE].map(|it| can_map(file, PROT_READ | it)) == [true; 2];
         if let Some(bytes @ ..=MAX_LIBRARY) = loadable.filter(|_| is_mappable)
@@ -421,6 +438,16 @@ impl Survey<'_> {
             }
         }
     }
+}
+
+/// A version that no other contents of a local file without writers can have. A store through a mapping
+/// need not update the change time on tmpfs, which may also be below overlayfs.
+fn reliable_version(file: &File, status: &Metadata, home: Ipv4Addr) -> Option<HomeFile> {
+    let version = cached_files::cache_key(&own_path(file).to_string_lossy(), status, home);
+    let is_reliable = cached_files::is_past(&version, cached_files::now())
+        && writers::stores_update_ctime(file)
+        && writers::is_stacked(file).is_ok_and(|it| !it);
+    is_reliable.then_some(version)
 }
 
 /// `fs.protected_symlinks` and `nosymfollow` can forbid it. The target may be on a dead file server,

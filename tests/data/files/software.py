@@ -495,6 +495,21 @@ def uncopied():
         assert int(anonymous[1]) < 6 << 10, anonymous[0]
 
 
+def remembered():
+    """Prints whether 4 MB of old files are read correctly, and how many MB the service has read."""
+    names = [f"lib/package/large/{n}.dat" for n in range(40)]
+    if not Path("lib").exists():
+        os.makedirs("lib/package/large")
+        for name in names:
+            Path(name).write_bytes(os.urandom(100 << 10))
+        install()
+    wait_until(lambda: all(time.time() > os.stat(it).st_ctime + 4 for it in names))
+    expected = [read(it) for it in names]
+    finish(start(lambda: print([read(it) for it in names] == expected)))
+    [pid] = services()
+    print(int(Path(f"/proc/{pid}/io").read_text().split()[1]) >> 20)
+
+
 def skipped():
     """Processes stop early in a directory, and in a sequence that an earlier one has completed."""
     install()
