@@ -105,6 +105,7 @@ pub(crate) struct Request {
     pub tid: i32,
     /// A path to add to the manifest, with its neighbors; or empty. A NUL and an encoded
     /// `Vec<OpenedFile>` may follow, which an earlier release takes for part of a missing name.
+    /// A NUL alone marks a renewal.
     #[serde(with = "bytes")]
     wanted: Vec<u8>,
 }
@@ -134,6 +135,16 @@ impl Request {
             codec::encode_into(&Vec::from_iter(opened.drain(..count)), &mut wanted);
         }
         Request { tid, wanted }
+    }
+
+    /// Asks for the changes without any packs, so that the host can read the reply at any time.
+    pub(crate) fn renewal(tid: i32) -> Request {
+        let wanted = vec![0];
+        Request { tid, wanted }
+    }
+
+    pub(crate) fn is_renewal(&self) -> bool {
+        self.wanted == [0]
     }
 
     /// The path to survey and the opened files, unless it asks only for changes.

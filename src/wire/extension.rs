@@ -30,6 +30,8 @@ impl Features {
     pub(crate) const OPEN_FILES: Features = Features(1 << 3);
     /// The warden passes connections to `mos-software`.
     pub(crate) const SOFTWARE: Features = Features(1 << 5);
+    /// `mos-software` sends no packs in reply to a renewal.
+    pub(crate) const SOFTWARE_RENEWALS: Features = Features(1 << 6);
     /// The warden accepts the final counters of a guest's channels.
     pub(crate) const TRAFFIC: Features = Features(1 << 8);
     /// The warden accepts the cause of a loss.
@@ -67,6 +69,7 @@ impl Features {
             | Self::WATCHES.0
             | Self::OPEN_FILES.0
             | Self::SOFTWARE.0
+            | Self::SOFTWARE_RENEWALS.0
             | Self::READS.0
             | Self::TASK_LOGS.0
             | Self::TRAFFIC.0

@@ -199,6 +199,11 @@ fn a_close_releases_a_record_lock() {
 }
 
 #[test]
+fn a_manifest_in_use_is_renewed_ahead_and_shows_changes() {
+    compare("renewed");
+}
+
+#[test]
 fn a_process_outlives_the_service() {
     compare("killed");
 }

@@ -147,7 +147,10 @@ impl Job {
             }
             manifest.registry.synchronize();
             let changes = manifest.registry.changes()[sent_changes..].to_vec();
-            let (packs, files) = manifest.packs.since(sent_packs);
+            let (packs, files) = match request.is_renewal() {
+                true => Default::default(),
+                false => manifest.packs.since(sent_packs),
+            };
             drop(manifest);
             sent_changes += changes.len();
             sent_packs += packs.len();

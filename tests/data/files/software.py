@@ -258,6 +258,41 @@ def locked():
     in_turns([lambda: None, lambda: print(is_free(), flush=True)], look)
 
 
+def renewed():
+    """The child makes no request, so only its periodic renewals show it a change and a new working directory."""
+    os.mkdir("before")
+    os.chdir("before")
+    install()
+    (ready, tell), name = os.pipe(), os.path.abspath("../lib/value")
+    os.mkdir("../conda-meta")
+    write_marked(name)
+    mark_as_read("../lib")
+
+    def work():
+        old = [read(name) for _ in range(3)][-1]
+        os.write(tell, b"x")
+        while read(name) == old:
+            pass
+        os.write(tell, b"x")
+        while os.getcwd().endswith("before"):
+            read(path(7))
+        print(read(name), read(path(7)))
+
+    def await_renewals():
+        os.read(ready, 1)
+        ahead, updates = logged("manifest ahead"), logged("update with")
+        wait_until(lambda: not NODE or logged("manifest ahead") > ahead + 2 or logged("update with") > updates + 40)
+        return not NODE or logged("manifest ahead") > ahead
+
+    pid = start(work)
+    print(await_renewals(), flush=True)
+    Path("new").write_text("new")
+    os.rename("new", name)
+    print(await_renewals(), flush=True)
+    os.rename("../before", "../after")
+    finish(pid)
+
+
 def killed():
     install()
 

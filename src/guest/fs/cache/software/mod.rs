@@ -135,7 +135,7 @@ impl Software {
         let min_misses = if is_software { 1 } else { 2 };
         let wanted = match &mut known {
             Ok(Known::Nothing) => return Ok(None),
-            Ok(_) => (!is_valid).then_some(&[][..]),
+            Ok(_) => (!is_valid || self.expires_soon()).then_some(&[][..]),
             Err(_) if !is_software && query.kind != Kind::Stat => return Ok(None),
             Err(Gap(path)) => {
                 match session.is_worth_asking(Gap(std::mem::take(path)), min_misses) {
@@ -180,6 +180,10 @@ impl Software {
         validity.is_some_and(|it| it.holds(current.version()))
     }
 
+    fn expires_soon(&self) -> bool {
+        self.validity.as_ref().is_some_and(Validity::expires_soon)
+    }
+
     fn connect_if_due(&mut self, current: &Current, shared: &mut Shared) {
         let now = Some(current.version());
         if shared.session.is_some() || std::mem::replace(&mut self.last_lookup, now) == now {
@@ -201,6 +205,26 @@ impl Software {
         shared: &mut Shared,
         wanted: &[u8],
     ) -> io::Result<()> {
+        if let Some(validity) = &mut self.validity
+            && let Some(session) = &mut shared.session
+            && wanted.is_empty()
+            && validity.version == current.version()
+        {
+            if current.control().warden_has(Features::SOFTWARE_RENEWALS) {
+                if !session.is_renewing() {
+                    // The service must see them.
+                    current.deputy().finish_writes()?;
+                }
+                if let Err(error) = validity.extend(current, session) {
+                    self.validity = None;
+                    shared.on_failure(&error);
+                }
+                return Ok(());
+            }
+            if validity.holds(current.version()) {
+                return Ok(());
+            }
+        }
         let before = self.validity.take().map(|it| it.version);
         self.generation += u64::from(before != Some(current.version()));
         // If the deputy fails, the session's reply stays unread.
@@ -281,13 +305,13 @@ impl Software {
         self.generation == generation && self.version() == Some(current.version())
     }
 
-    /// Whether an entry is still true. Renews a manifest that has expired.
+    /// Whether an entry is still true. Renews the manifest if that is due.
     fn confirm(&mut self, current: &mut Current, node: &Node) -> io::Result<bool> {
         let shared = Arc::clone(&self.shared);
         let Ok(mut shared) = shared.try_lock() else {
             return Ok(false);
         };
-        if !self.is_valid(current) {
+        if !self.is_valid(current) || self.expires_soon() {
             self.renew(current, &mut shared, &[])?;
         }
         Ok((shared.session.as_ref()).is_some_and(|it| it.manifest.holds(node)))

@@ -41,6 +41,8 @@ pub struct Session {
     asked: Option<Gap>,
     /// The files that were opened without the manifest. The next survey adds them.
     opened: Vec<OpenedFile>,
+    /// When the renewal was requested whose reply has yet to be read.
+    renewal: Option<Instant>,
     /// The counters of `conn` that the tally has.
     counted: TcpCounters,
 }
@@ -65,6 +67,7 @@ impl Session {
             gaps: HashMap::new(),
             asked: None,
             opened: Vec::new(),
+            renewal: None,
             counted: TcpCounters::default(),
         })
     }
@@ -102,13 +105,32 @@ impl Session {
         write_frame(&mut self.conn, &Request::new(tid, wanted, &mut self.opened))
     }
 
-    /// Applies the reply to [`Session::send`], and returns when that arrived. Fails if the manifest
-    /// does not apply to the thread.
-    pub fn receive_update(&mut self, task: &Task) -> io::Result<Instant> {
-        let update: Update = receive(task, &self.conn)?;
-        let (arrived, changes) = (Instant::now(), update.changes.len());
+    pub fn is_renewing(&self) -> bool {
+        self.renewal.is_some()
+    }
+
+    /// Asks for the changes alone. No renewal may be in progress.
+    pub fn begin_renewal(&mut self, tid: i32) -> io::Result<()> {
+        self.renewal = Some(Instant::now());
+        write_frame(&mut self.conn, &Request::renewal(tid))
+    }
+
+    /// Applies the reply to a renewal in progress, and returns when that was requested.
+    pub fn end_renewal(&mut self, task: &Task) -> io::Result<Option<Instant>> {
+        let requested = self.renewal.take();
+        if requested.is_some() {
+            self.receive_changes(task)?;
+            self.count_traffic();
+        }
+        Ok(requested)
+    }
+
+    /// Returns the rest of the update. Fails if the manifest does not apply to the thread.
+    fn receive_changes(&mut self, task: &Task) -> io::Result<Update> {
+        let mut update: Update = receive(task, &self.conn)?;
         log::trace!(
-            "update with {changes} changes, {} packs",
+            "update with {} changes, {} packs",
+            update.changes.len(),
             update.packs.len()
         );
         if !update.applies {
@@ -116,9 +138,22 @@ impl Session {
                 "the process has another view of the files",
             ));
         }
-        for change in update.changes {
+        for change in update.changes.drain(..) {
             self.manifest.apply(change);
         }
+        Ok(update)
+    }
+
+    fn count_traffic(&mut self) {
+        if let Some(now) = TcpCounters::of(&self.conn) {
+            tally::add_software(now.since(std::mem::replace(&mut self.counted, now)));
+        }
+    }
+
+    /// Applies the reply to [`Session::send`], and returns when that arrived.
+    pub fn receive_update(&mut self, task: &Task) -> io::Result<Instant> {
+        self.end_renewal(task)?;
+        let (update, arrived) = (self.receive_changes(task)?, Instant::now());
         let (control, mut service, mut files) = (task.shared_control(), None, HashMap::new());
         let poll: receiver::Poll = &|fds, timeout| control.wait(fds, timeout);
         let (home, mut tables, mut parts) = (task.home().node, HashMap::new(), HashMap::new());
@@ -140,9 +175,7 @@ impl Session {
                 }
             }
         }
-        if let Some(now) = TcpCounters::of(&self.conn) {
-            tally::add_software(now.since(std::mem::replace(&mut self.counted, now)));
-        }
+        self.count_traffic();
         let entries = tables.values().flatten();
         let added = entries.filter(|it| matches!(it.kind, EntryKind::File(_)));
         if let Some(gap) = self.asked.take().filter(|_| added.count() >= MIN_USEFUL) {

@@ -16,7 +16,9 @@ use crate::syscall::PAST_WARDEN;
 
 /// Bounds the staleness that a program could detect with its clock alone.
 const LIFETIME: Duration = Duration::from_millis(250);
-/// How much longer deferred syscalls wait, since the next renewal would carry them.
+/// A manifest that is used this close to its expiry is renewed ahead.
+const LEAD: Duration = Duration::from_millis(100);
+/// How much longer deferred syscalls wait, since the next request would carry them.
 pub const HOLD: Duration = Duration::from_secs(1);
 /// The free fd numbers to find. An open needs one besides its own.
 const FREE_FDS: usize = 4;
@@ -86,6 +88,35 @@ impl Validity {
             cwd: path.zip(status(cwd.step)),
             free_fds,
         }))
+    }
+
+    pub fn expires_soon(&self) -> bool {
+        self.expires <= Instant::now() + LEAD
+    }
+
+    /// Extends the life of a manifest that nothing but time could invalidate. This needs only the
+    /// service, and waits for it only if the manifest has expired.
+    pub fn extend(&mut self, current: &Current, session: &mut Session) -> io::Result<()> {
+        let tid = current.thread().home_tid().0;
+        if !self.holds(self.version) {
+            if let Some(requested) = session.end_renewal(current)? {
+                self.expires = requested + LIFETIME;
+            }
+            if !self.holds(self.version) {
+                session.begin_renewal(tid)?;
+                session.end_renewal(current)?;
+                self.expires = Instant::now() + LIFETIME;
+            }
+            // Without the deputy, only the manifest can show that the directory still has its path.
+            if self.complete(&session.manifest, b"").is_err() {
+                self.cwd = None;
+            }
+        }
+        if self.expires_soon() && !session.is_renewing() {
+            log::trace!("renewing the manifest ahead");
+            session.begin_renewal(tid)?;
+        }
+        Ok(())
     }
 
     pub fn holds(&self, version: Version) -> bool {
