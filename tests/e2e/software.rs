@@ -90,6 +90,19 @@ fn a_later_job_gets_the_same_pieces_at_once() {
 }
 
 #[test]
+fn a_later_job_gets_the_installed_libraries_of_a_package_and_no_other_files() {
+    let script = r#"
+        mkdir job; cd job
+        export FILES="lib/a.so lib/b.so lib/table project/d.so lib/own/c.so"
+        for expected in "a.so b.so c.so d.so table" "c.so d.so table"; do
+            misses=$(mosrun python3 $program dependencies 2)
+            [ "$misses" = "$expected" ] || fail "$misses, not $expected"
+        done
+    "#;
+    run(isolated(MOS), &format!("program='{PROGRAM}'{script}"));
+}
+
+#[test]
 fn home_reads_only_the_changed_pieces_for_a_later_job() {
     let script = r#"
         case $(stat -fc %T .) in tmpfs|overlay*) skip "a temporary directory on a plain disk";; esac

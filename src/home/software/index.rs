@@ -67,11 +67,11 @@ pub(super) struct Index {
     pieces: HashMap<(OsString, Kind), Arc<Piece>>,
 }
 
-fn has_extension(path: impl AsRef<Path>, extension: &str) -> bool {
+pub(super) fn has_extension(path: impl AsRef<Path>, extension: &str) -> bool {
     path.as_ref().extension() == Some(OsStr::new(extension))
 }
 
-fn is_library(name: &OsStr) -> bool {
+pub(super) fn is_library(name: &OsStr) -> bool {
     has_extension(name, "so") || name.as_bytes().windows(4).any(|it| it == b".so.")
 }
 

@@ -20,8 +20,17 @@ const PREFIX_MARKERS: [&str; 3] = ["conda-meta", ".spack/spec.json", "easybuild/
 
 /// Whether installers own `directory`, which must be absolute and without symbolic links.
 pub(super) fn is_installed(directory: &Path) -> bool {
-    (SYSTEM_DIRECTORIES.iter()).any(|it| directory.starts_with(it))
-        || directory.ancestors().any(is_installation)
+    is_in_system(directory) || directory.ancestors().any(is_installation)
+}
+
+fn is_in_system(path: &Path) -> bool {
+    SYSTEM_DIRECTORIES.iter().any(|it| path.starts_with(it))
+}
+
+/// Whether `path` is in the system's directories, or in the same installation as `package`.
+pub(super) fn is_installed_with(path: &Path, package: &Path) -> bool {
+    let outermost = || package.ancestors().filter(|it| is_installation(it)).last();
+    is_in_system(path) || outermost().is_some_and(|it| path.starts_with(it))
 }
 
 fn is_installation(directory: &Path) -> bool {

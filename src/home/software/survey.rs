@@ -86,6 +86,16 @@ pub(super) enum End {
     File(PathBuf),
 }
 
+impl End {
+    /// The directory itself, or that of the file.
+    pub(super) fn directory(&self) -> &Path {
+        match self {
+            End::Directory(directory) => directory,
+            End::File(file) => file.parent().unwrap_or(file),
+        }
+    }
+}
+
 /// Opens no link, and does not wait if a FIFO has just replaced the file.
 fn open(path: &Path, flags: i32) -> Option<(File, Filesystem)> {
     let flags = flags | libc::O_NOFOLLOW | libc::O_NONBLOCK | libc::O_NOCTTY;

@@ -447,6 +447,29 @@ def ordered():
     print(sorted(zlib.crc32(it) for it in packs))
 
 
+def dependencies():
+    """Uses a package, and then $FILES. Prints those that the manifest has lacked."""
+    site = "lib/site-packages"
+    if not Path("lib").exists():
+        for name in "lib/a.so", "lib/b.so", "lib/table", "lib/own/c.so", "project/d.so", f"{site}/x.pth", f"{site}/app/m.py":
+            write_marked(name)
+        os.chmod("lib", 0o755)
+        os.chmod("lib/own", 0o700)
+        install()
+
+    def work():
+        os.listdir(site)
+        read(f"{site}/x.pth")
+        read(f"{site}/app/m.py")
+        for name in os.environ["FILES"].split():
+            read(name)
+
+    start_of_log = len(read(os.environ["MOS_LOG_FILE"]))
+    finish(start(work))
+    log = read(os.environ["MOS_LOG_FILE"])[start_of_log:].decode(errors="replace")
+    print(*sorted(set(re.findall(r"not in the manifest: (?:lib|project)\S*/(\w+\.so|table|x.pth)", log))))
+
+
 def metadata():
     for n in range(50):
         write_marked(f"lib/site-packages/p{n}.dist-info/METADATA")
