@@ -137,7 +137,8 @@ impl Request {
         Request { tid, wanted }
     }
 
-    /// Asks for the changes without any packs, so that the host can read the reply at any time.
+    /// Asks for the changes without any packs, so that the host can read the reply at any time. The
+    /// thread's credentials, root and mounts must be those of its previous request.
     pub(crate) fn renewal(tid: i32) -> Request {
         let wanted = vec![0];
         Request { tid, wanted }

@@ -122,7 +122,8 @@ impl Job {
             poll::wait(&[(conn.as_raw_fd(), Interest::Read)], None)?;
             let request: Request = read_frame(&mut conn, REQUEST_LIMIT)?;
             let process = Path::new("/proc").join(request.tid.to_string());
-            if !self.view.is_that_of(request.tid) {
+            // The thread has made no request since the last check, so it has the same view.
+            if !request.is_renewal() && !self.view.is_that_of(request.tid) {
                 write_frame(&mut conn, &Update::default())?;
                 continue;
             }

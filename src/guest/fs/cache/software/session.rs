@@ -9,7 +9,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::super::direct::status_of;
 use super::manifest::{Gap, Manifest};
@@ -41,6 +41,9 @@ pub struct Session {
     asked: Option<Gap>,
     /// The files that were opened without the manifest. The next survey adds them.
     opened: Vec<OpenedFile>,
+    /// When [`Session::send`] was last called, and the shortest time that its reply has taken.
+    sent: Instant,
+    round_trip: Duration,
     /// When the renewal was requested whose reply has yet to be read.
     renewal: Option<Instant>,
     /// The counters of `conn` that the tally has.
@@ -67,6 +70,8 @@ impl Session {
             gaps: HashMap::new(),
             asked: None,
             opened: Vec::new(),
+            sent: Instant::now(),
+            round_trip: Duration::MAX,
             renewal: None,
             counted: TcpCounters::default(),
         })
@@ -102,7 +107,12 @@ impl Session {
 
     /// Asks for the changes, and for a survey of `wanted` unless that is empty.
     pub fn send(&mut self, tid: i32, wanted: &[u8]) -> io::Result<()> {
+        self.sent = Instant::now();
         write_frame(&mut self.conn, &Request::new(tid, wanted, &mut self.opened))
+    }
+
+    pub fn round_trip(&self) -> Duration {
+        self.round_trip
     }
 
     pub fn is_renewing(&self) -> bool {
@@ -154,6 +164,7 @@ impl Session {
     pub fn receive_update(&mut self, task: &Task) -> io::Result<Instant> {
         self.end_renewal(task)?;
         let (update, arrived) = (self.receive_changes(task)?, Instant::now());
+        self.round_trip = self.round_trip.min(arrived - self.sent);
         let (control, mut service, mut files) = (task.shared_control(), None, HashMap::new());
         let poll: receiver::Poll = &|fds, timeout| control.wait(fds, timeout);
         let (home, mut tables, mut parts) = (task.home().node, HashMap::new(), HashMap::new());

@@ -16,8 +16,11 @@ use crate::syscall::PAST_WARDEN;
 
 /// Bounds the staleness that a program could detect with its clock alone.
 const LIFETIME: Duration = Duration::from_millis(250);
-/// A manifest that is used this close to its expiry is renewed ahead.
-const LEAD: Duration = Duration::from_millis(100);
+/// A manifest that is used within this many round trips of its expiry is renewed ahead. An earlier
+/// renewal would shorten the period, and is more often wasted.
+const LEAD_ROUND_TRIPS: u32 = 3;
+const MIN_LEAD: Duration = Duration::from_millis(5);
+const MAX_LEAD: Duration = Duration::from_millis(125);
 /// How much longer deferred syscalls wait, since the next request would carry them.
 pub const HOLD: Duration = Duration::from_secs(1);
 /// The free fd numbers to find. An open needs one besides its own.
@@ -28,6 +31,8 @@ const FREE_FDS: usize = 4;
 pub struct Validity {
     pub version: Version,
     pub expires: Instant,
+    /// How long before the expiry a use renews the manifest.
+    lead: Duration,
     /// The result of `getcwd`, and the status of that directory.
     pub cwd: Option<(Answer, FileStat)>,
     /// Empty if the process holds a record lock, which a close could release.
@@ -85,13 +90,14 @@ impl Validity {
         Ok(updated.map(|_| Validity {
             version,
             expires,
+            lead: (session.round_trip().saturating_mul(LEAD_ROUND_TRIPS)).clamp(MIN_LEAD, MAX_LEAD),
             cwd: path.zip(status(cwd.step)),
             free_fds,
         }))
     }
 
     pub fn expires_soon(&self) -> bool {
-        self.expires <= Instant::now() + LEAD
+        self.expires <= Instant::now() + self.lead
     }
 
     /// Extends the life of a manifest that nothing but time could invalidate. This needs only the
