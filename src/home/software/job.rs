@@ -122,7 +122,8 @@ impl Job {
             poll::wait(&[(conn.as_raw_fd(), Interest::Read)], None)?;
             let request: Request = read_frame(&mut conn, REQUEST_LIMIT)?;
             let process = Path::new("/proc").join(request.tid.to_string());
-            if !self.view.is_that_of(request.tid) {
+            // The thread has made no request since the last check, so it has the same view.
+            if !request.is_renewal() && !self.view.is_that_of(request.tid) {
                 write_frame(&mut conn, &Update::default())?;
                 continue;
             }
@@ -147,7 +148,10 @@ impl Job {
             }
             manifest.registry.synchronize();
             let changes = manifest.registry.changes()[sent_changes..].to_vec();
-            let (packs, files) = manifest.packs.since(sent_packs);
+            let (packs, files) = match request.is_renewal() {
+                true => Default::default(),
+                false => manifest.packs.since(sent_packs),
+            };
             drop(manifest);
             sent_changes += changes.len();
             sent_packs += packs.len();

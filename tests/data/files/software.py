@@ -207,6 +207,38 @@ def mapped():
     in_turns(changes, lambda: [read(path(n)) for n in (1, 2, 1, 2)])
 
 
+def examined():
+    """The manifest has only the status of these files. Reads leave their entries, and stores do not."""
+    names = [f"project/{n}.py" for n in range(20)]
+    os.makedirs("project/__pycache__")
+    for name in names:
+        Path(name).write_text("text")
+    install()
+    mark_as_read("project")
+    misses, mappings, times = [], [], set()
+
+    def look():
+        for _ in range(2):
+            found = {os.stat(it).st_mtime_ns for it in names}
+        misses.append(logged("not in the manifest: project/"))
+        assert len(misses) < 5 or misses[0] == misses[2], misses
+        is_new = not found <= times
+        times.update(found)
+        return is_new
+
+    def read_all():
+        assert all(read(it) == b"text" for it in names)
+
+    def map_one():
+        with open(names[3], "r+b") as file:
+            mappings.append(mmap.mmap(file.fileno(), 0))
+
+    def store():
+        mappings[0][0] = 64
+
+    in_turns([read_all, read_all, map_one, store], look)
+
+
 def locked():
     install()
 
@@ -224,6 +256,41 @@ def locked():
 
     # Opening the file for writing ends its entry, so the first probe comes after the second open.
     in_turns([lambda: None, lambda: print(is_free(), flush=True)], look)
+
+
+def renewed():
+    """The child makes no request, so only its periodic renewals show it a change and a new working directory."""
+    os.mkdir("before")
+    os.chdir("before")
+    install()
+    (ready, tell), name = os.pipe(), os.path.abspath("../lib/value")
+    os.mkdir("../conda-meta")
+    write_marked(name)
+    mark_as_read("../lib")
+
+    def work():
+        old = [read(name) for _ in range(3)][-1]
+        os.write(tell, b"x")
+        while read(name) == old:
+            pass
+        os.write(tell, b"x")
+        while os.getcwd().endswith("before"):
+            read(path(7))
+        print(read(name), read(path(7)))
+
+    def await_renewals():
+        os.read(ready, 1)
+        ahead, updates = logged("manifest ahead"), logged("update with")
+        wait_until(lambda: not NODE or logged("manifest ahead") > ahead + 2 or logged("update with") > updates + 40)
+        return not NODE or logged("manifest ahead") > ahead
+
+    pid = start(work)
+    print(await_renewals(), flush=True)
+    Path("new").write_text("new")
+    os.rename("new", name)
+    print(await_renewals(), flush=True)
+    os.rename("../before", "../after")
+    finish(pid)
 
 
 def killed():
@@ -380,6 +447,29 @@ def ordered():
     print(sorted(zlib.crc32(it) for it in packs))
 
 
+def dependencies():
+    """Uses a package, and then $FILES. Prints those that the manifest has lacked."""
+    site = "lib/site-packages"
+    if not Path("lib").exists():
+        for name in "lib/a.so", "lib/b.so", "lib/table", "lib/own/c.so", "project/d.so", f"{site}/x.pth", f"{site}/app/m.py":
+            write_marked(name)
+        os.chmod("lib", 0o755)
+        os.chmod("lib/own", 0o700)
+        install()
+
+    def work():
+        os.listdir(site)
+        read(f"{site}/x.pth")
+        read(f"{site}/app/m.py")
+        for name in os.environ["FILES"].split():
+            read(name)
+
+    start_of_log = len(read(os.environ["MOS_LOG_FILE"]))
+    finish(start(work))
+    log = read(os.environ["MOS_LOG_FILE"])[start_of_log:].decode(errors="replace")
+    print(*sorted(set(re.findall(r"not in the manifest: (?:lib|project)\S*/(\w+\.so|table|x.pth)", log))))
+
+
 def metadata():
     for n in range(50):
         write_marked(f"lib/site-packages/p{n}.dist-info/METADATA")
@@ -461,6 +551,21 @@ def uncopied():
         assert sum(it.stat().st_size for it in files) < 1 << 20
         anonymous = re.search(r"RssAnon:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())
         assert int(anonymous[1]) < 6 << 10, anonymous[0]
+
+
+def remembered():
+    """Prints whether 4 MB of old files are read correctly, and how many MB the service has read."""
+    names = [f"lib/package/large/{n}.dat" for n in range(40)]
+    if not Path("lib").exists():
+        os.makedirs("lib/package/large")
+        for name in names:
+            Path(name).write_bytes(os.urandom(100 << 10))
+        install()
+    wait_until(lambda: all(time.time() > os.stat(it).st_ctime + 4 for it in names))
+    expected = [read(it) for it in names]
+    finish(start(lambda: print([read(it) for it in names] == expected)))
+    [pid] = services()
+    print(int(Path(f"/proc/{pid}/io").read_text().split()[1]) >> 20)
 
 
 def skipped():

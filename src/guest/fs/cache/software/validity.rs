@@ -16,7 +16,12 @@ use crate::syscall::PAST_WARDEN;
 
 /// Bounds the staleness that a program could detect with its clock alone.
 const LIFETIME: Duration = Duration::from_millis(250);
-/// How much longer deferred syscalls wait, since the next renewal would carry them.
+/// A manifest that is used within this many round trips of its expiry is renewed ahead. An earlier
+/// renewal would shorten the period, and is more often wasted.
+const LEAD_ROUND_TRIPS: u32 = 3;
+const MIN_LEAD: Duration = Duration::from_millis(5);
+const MAX_LEAD: Duration = Duration::from_millis(125);
+/// How much longer deferred syscalls wait, since the next request would carry them.
 pub const HOLD: Duration = Duration::from_secs(1);
 /// The free fd numbers to find. An open needs one besides its own.
 const FREE_FDS: usize = 4;
@@ -26,6 +31,8 @@ const FREE_FDS: usize = 4;
 pub struct Validity {
     pub version: Version,
     pub expires: Instant,
+    /// How long before the expiry a use renews the manifest.
+    lead: Duration,
     /// The result of `getcwd`, and the status of that directory.
     pub cwd: Option<(Answer, FileStat)>,
     /// Empty if the process holds a record lock, which a close could release.
@@ -83,9 +90,39 @@ impl Validity {
         Ok(updated.map(|_| Validity {
             version,
             expires,
+            lead: (session.round_trip().saturating_mul(LEAD_ROUND_TRIPS)).clamp(MIN_LEAD, MAX_LEAD),
             cwd: path.zip(status(cwd.step)),
             free_fds,
         }))
+    }
+
+    pub fn expires_soon(&self) -> bool {
+        self.expires <= Instant::now() + self.lead
+    }
+
+    /// Extends the life of a manifest that nothing but time could invalidate. This needs only the
+    /// service, and waits for it only if the manifest has expired.
+    pub fn extend(&mut self, current: &Current, session: &mut Session) -> io::Result<()> {
+        let tid = current.thread().home_tid().0;
+        if !self.holds(self.version) {
+            if let Some(requested) = session.end_renewal(current)? {
+                self.expires = requested + LIFETIME;
+            }
+            if !self.holds(self.version) {
+                session.begin_renewal(tid)?;
+                session.end_renewal(current)?;
+                self.expires = Instant::now() + LIFETIME;
+            }
+            // Without the deputy, only the manifest can show that the directory still has its path.
+            if self.complete(&session.manifest, b"").is_err() {
+                self.cwd = None;
+            }
+        }
+        if self.expires_soon() && !session.is_renewing() {
+            log::trace!("renewing the manifest ahead");
+            session.begin_renewal(tid)?;
+        }
+        Ok(())
     }
 
     pub fn holds(&self, version: Version) -> bool {
