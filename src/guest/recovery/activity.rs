@@ -27,8 +27,9 @@ pub struct ActivityMeter {
     /// When the waits were last measured, and for how long its threads or its host had been runnable by then.
     waits_at: Instant,
     runnable: Duration,
-    /// The time in requests to queues since then.
+    /// The time in short and in long requests to queues since then.
     queued: Duration,
+    idle: Duration,
     has_new_children: bool,
     children_due_at: Instant,
 }
@@ -41,14 +42,16 @@ impl ActivityMeter {
             waits_at: Instant::now(),
             runnable: Duration::ZERO,
             queued: Duration::ZERO,
+            idle: Duration::ZERO,
             has_new_children: false,
             children_due_at: Instant::now(),
         }
     }
 
     pub fn on_queue_request(&mut self, duration: Duration) {
-        if duration < MIN_IDLE {
-            self.queued += duration;
+        match duration < MIN_IDLE {
+            true => self.queued += duration,
+            false => self.idle += duration,
         }
     }
 
@@ -75,7 +78,8 @@ impl ActivityMeter {
             let elapsed = now - std::mem::replace(&mut self.waits_at, now);
             let blocked = elapsed.saturating_sub(self.runnable.saturating_sub(before));
             activity.queued = std::mem::take(&mut self.queued).min(blocked);
-            activity.waited = blocked - activity.queued;
+            activity.idle = std::mem::take(&mut self.idle).min(blocked - activity.queued);
+            activity.waited = blocked - activity.queued - activity.idle;
         }
         if is_short && now >= self.children_due_at && std::mem::take(&mut self.has_new_children) {
             self.children_due_at = now + CHILDREN_INTERVAL;

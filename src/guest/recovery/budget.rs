@@ -67,6 +67,8 @@ pub struct Activity {
     pub children: Duration,
     /// In short requests to a pool's queues. The more workers compete for home, the longer these take.
     pub queued: Duration,
+    /// In longer ones, while the pool had no task.
+    pub idle: Duration,
     /// In any other wait, except for a CPU.
     pub waited: Duration,
 }
@@ -182,11 +184,15 @@ impl Budget {
     pub fn on_activity(&mut self, activity: Activity) {
         let reserve = self.reserve(1).time;
         let allowance = reserve + MIN_ALLOWANCE.max(ALLOWANCE_POINTS * self.usual_time());
-        self.add_credit(WAIT_SHARE * activity.queued.as_secs_f64(), reserve);
+        self.add_credit(
+            WAIT_SHARE * (activity.queued + activity.idle).as_secs_f64(),
+            reserve,
+        );
         let from_waits = WAIT_SHARE * activity.waited.as_secs_f64();
         let unbounded = self.credit.time + from_waits;
         self.add_credit(from_waits, allowance);
-        self.for_next_point = MAX_CREDIT.min(self.for_next_point + unbounded - self.credit.time);
+        let surplus = unbounded - self.credit.time + WAIT_SHARE * activity.idle.as_secs_f64();
+        self.for_next_point = MAX_CREDIT.min(self.for_next_point + surplus);
         let computed = activity.cpu + activity.children;
         self.add_credit(CPU_SHARE * computed.as_secs_f64(), MAX_CREDIT);
         self.undeclared =
@@ -389,6 +395,13 @@ mod tests {
         assert!((waited(ms(100)) - 0.002).abs() < 1e-9);
         assert_eq!(waited(hour), reserve + MIN_ALLOWANCE);
         assert_eq!(queued(hour), reserve);
+        assert_eq!(
+            earned(Activity {
+                idle: hour,
+                ..nothing
+            }),
+            reserve
+        );
     }
 
     #[test]
