@@ -11,7 +11,7 @@ from collections import Counter
 from pathlib import Path
 
 from cluster import DASK_WORKER, HOME, PYTHON, TIMEOUT, Cluster, finish, has_output, home_overhead, read_line
-from cluster import home_megabytes, received_mb, sent_mb, shell, wait_until
+from cluster import USER, home_megabytes, received_mb, sent_mb, shell, wait_until
 
 SAMPLE_SECONDS = 0.1
 # Home's, and the one that the servers share.
@@ -331,6 +331,55 @@ def fill(options, link, kind):
     return row
 
 
+def home_cpu_seconds():
+    """The CPU time of the user's processes at home, and of the children that they have reaped."""
+    home, ticks = os.readlink("/proc/self/ns/pid"), 0
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            if f"\nUid:\t{USER}\t" in (process / "status").read_text() and os.readlink(process / "ns/pid") == home:
+                ticks += sum(map(int, (process / "stat").read_text().rpartition(")")[2].split()[11:15]))
+    return ticks / os.sysconf("SC_CLK_TCK")
+
+
+def wide(options, link, kind, servers):
+    """A default pool whose tasks sleep for 10 s, under a login node's limit of 1,024 to 4,096 fds. The start lasts until
+    90% of the workers have run a task on a server. Its costs are per worker, and the steady traffic per worker and second.
+    One server then expels its guests and another is killed, and the result must be right. Emulated: the servers declare 32 CPUs each,
+    and share one real CPU."""
+    workers, steady_seconds = 32 * servers, 30
+    cluster, remote = Cluster(link, servers, cpus=32), Path("remote")
+    finish(cluster.start("touch remote"))
+
+    def wait_for_remote_tasks(count, skipped=0):
+        deadline = time.monotonic() + TIMEOUT
+        while len(set(remote.read_text().split()[skipped:])) < count:
+            assert job.poll() is None and time.monotonic() < deadline, "too few workers run on servers"
+            time.sleep(0.5)
+
+    began, cpu, sent = time.monotonic(), home_cpu_seconds(), sent_mb()
+    job = cluster.start(f"prlimit --nofile=1024:4096 {options.mosrun} --workers={workers} {PYTHON} sleepers.py {kind} {workers}")
+    wait_for_remote_tasks(0.9 * workers)
+    row = {
+        "workers": workers,
+        "start, s": time.monotonic() - began,
+        "home's CPU, ms": 1e3 * (home_cpu_seconds() - cpu) / workers,
+        "MB sent": (sent_mb() - sent) / workers,
+    }
+    progress("steady")
+    time.sleep(steady_seconds)
+    sent, received = sent_mb(), received_mb()
+    time.sleep(steady_seconds)
+    row["steady kB sent"] = 1e3 * (sent_mb() - sent) / workers / steady_seconds
+    row["steady kB received"] = 1e3 * (received_mb() - received) / workers / steady_seconds
+    progress("losses")
+    finish(cluster.start("mosctl expel", cluster.servers[0]))
+    os.killpg(cluster.daemons[1].pid, signal.SIGKILL)
+    wait_for_remote_tasks(0.8 * workers, len(remote.read_text().split()))
+    Path("stop").touch()
+    finish(job)
+    return row
+
+
 def traffic(options, link, kind, servers, batches):
     """MB that home sends until workers, placed with mosmigrate, have each done a task. bytes-N: eight forked
     workers with numpy and 16 MB of their parent's random data go to N servers. bytes-pandas: three spawned
@@ -489,6 +538,8 @@ ROWS = {
     **{f"messages-{it}": (messages, it) for it in MESSAGES},
     **{f"loss-{job}-{it}": (loss, job, it) for job in LOSSES for it in ("no-survive", "default", "retry-tasks", "survive")},
     **{f"fill-{it}": (fill, it) for it in ("pool", "xargs")},
+    "wide-pool": (wide, "pool", 32),
+    "wide-joblib": (wide, "joblib", 8),
     **{f"bytes-{it}": (traffic, "numpy", it, [8]) for it in (1, 8)},
     "bytes-pandas": (traffic, "pandas", 1, [1, 1, 1]),
     **{f"memory-{it}": (memory, it) for it in ("pool", "joblib", "xargs")},

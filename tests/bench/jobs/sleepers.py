@@ -1,0 +1,53 @@
+"""Usage: sleepers.py pool|joblib WORKERS
+
+Runs tasks of ten seconds in a pool of the default size, until the file "stop" exists. Appends the worker's
+PID to the file "remote" for each task that has run on a server. Fails if a result is wrong or missing.
+"""
+
+import hashlib
+import multiprocessing
+import os
+import sys
+import threading
+import time
+
+
+def answer(number):
+    return hashlib.sha256(b"%d" % number).digest() * 32
+
+
+def task(number):
+    node = os.open("/proc/self/whereami", os.O_CREAT)
+    time.sleep(10)
+    sum(range(100_000))
+    return number, answer(number), os.getpid(), node
+
+
+def main(kind, workers):
+    given, room = [], threading.Semaphore(workers + workers // 8)
+
+    def numbers():
+        while (kind == "joblib" or room.acquire()) and not os.path.exists("stop"):
+            given.append(len(given))
+            yield given[-1]
+
+    if kind == "joblib":
+        from joblib import Parallel, delayed
+
+        results = Parallel(-1, return_as="generator_unordered")(map(delayed(task), numbers()))
+    else:
+        pool = multiprocessing.get_context("fork").Pool()
+        results = pool.imap_unordered(task, numbers())
+    done = []
+    with open("remote", "a", buffering=1) as remote:
+        for number, data, pid, node in results:
+            assert data == answer(number), "wrong result"
+            done.append(number)
+            room.release()
+            if node:
+                print(pid, file=remote)
+    assert sorted(done) == given, "missing results"
+
+
+if __name__ == "__main__":
+    main(sys.argv[1], int(sys.argv[2]))
