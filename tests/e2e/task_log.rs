@@ -68,6 +68,11 @@ fn threads_repeat_their_requests_in_the_logged_order() {
 }
 
 #[test]
+fn transfers_on_a_busy_pipe_are_logged() {
+    with_only_required_points("survives busy_pipe -L");
+}
+
+#[test]
 fn a_log_outlasts_the_copy_of_the_memory_at_home() {
     with_only_required_points(
         r#"

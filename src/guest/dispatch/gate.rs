@@ -223,6 +223,9 @@ impl Guest {
                 return Ok(None);
             }
         }
+        if let Some(protection) = self.protection.as_mut().filter(|_| is_first && is_last) {
+            protection.before_required_point(&mut self.task.current(index), call)?;
+        }
         self.log_request(index, forward, Priority::Required)
             .map(|_| None)
     }

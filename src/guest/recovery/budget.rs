@@ -244,6 +244,10 @@ impl Budget {
         self.on_loan(granted - Cost::new(declared, 0.0));
     }
 
+    pub fn borrowed_time(&self) -> f64 {
+        self.borrowed.time
+    }
+
     pub fn on_loan(&mut self, loan: Cost) {
         (self.credit, self.borrowed) = (self.credit + loan, self.borrowed + loan);
     }

@@ -360,6 +360,37 @@ def running_command():
         assert result.get() == step(b"inout")
 
 
+def count_points():
+    with open(os.environ["MOS_LOG_FILE"]) as log:
+        return log.read().count("point of")
+
+
+def busy_pipe():
+    """The program is no worker, and has inherited its pipes."""
+    code = "import os\ntotal = 0\nwhile data := os.read(0, 1): total += data[0]; os.write(1, b'%d\\n' % total)"
+    command, total = [sys.executable, "-c", code], 0
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0
+    ) as child:
+
+        def exchange_without_points():
+            nonlocal total
+            before = count_points()
+            for number in range(8):
+                total += number
+                child.stdin.write(bytes([number]))
+                assert int(child.stdout.readline()) == total
+            return count_points() == before
+
+        exchange_without_points()
+        move(child.pid)
+        while not exchange_without_points():
+            pass
+        node_dies()
+        exchange_without_points()
+    assert child.returncode == 0
+
+
 if __name__ == "__main__":
     multiprocessing.set_start_method(sys.argv[2] if len(sys.argv) > 2 else "fork")
     globals()[sys.argv[1]]()

@@ -6,6 +6,7 @@
 //!
 //! A child and a new program start without a log. So does the next host, except after a recovery.
 
+mod busy_pipes;
 mod home_copy;
 mod input_set;
 mod inputs;
@@ -17,6 +18,7 @@ use std::collections::{HashMap, HashSet};
 use std::io;
 use std::time::{Duration, Instant};
 
+use self::busy_pipes::BusyPipes;
 use self::inputs::{Digests, Input, Inputs, Lookup};
 use self::recording::Recording;
 pub use self::recording::is_recorded;
@@ -27,7 +29,7 @@ use super::classify::{self, Need};
 use crate::guest::host::Syscall;
 use crate::guest::rollback;
 use crate::guest::shm::Use;
-use crate::guest::task::{Current, Task, Thread};
+use crate::guest::task::{Current, Medium, Task, Thread};
 use crate::image::store::journal::Mode;
 use crate::sys::abi;
 use crate::sys::ids::{Fd, Pid};
@@ -46,8 +48,8 @@ const HASHED_PER_SYSCALL: u64 = 4 << 10;
 #[derive(Default)]
 pub(super) struct TaskLog {
     is_open: bool,
-    /// It has used a queue of the Python hook, or has shared memory, as their locks are. The inputs of
-    /// other processes are not worth their digests.
+    /// It has used a queue of the Python hook or a busy pipe, or has shared memory, as the queues' locks
+    /// are. The inputs of other processes are not worth their digests.
     is_worker: bool,
     inputs: Inputs,
     /// The syscall of each thread whose reply is an input.
@@ -59,6 +61,7 @@ pub(super) struct TaskLog {
     library_fds: HashSet<Fd>,
     /// The pipes that the worker has created.
     pipes: HashSet<Fd>,
+    busy_pipes: BusyPipes,
     /// The pipes and epoll instances that it has created since the point. The undo list closes them.
     new_fds: HashSet<Fd>,
     /// The ID of the last syscall other than a queue request that is to be logged.
@@ -82,6 +85,14 @@ fn give_up(current: &mut Current, why: Divergence) -> io::Error {
 
 fn name_of(call: &Syscall) -> &'static str {
     table::find(call.nr).map_or("an unknown syscall", |row| row.name)
+}
+
+fn is_transfer(call: &Syscall) -> bool {
+    matches!(call.nr, abi::SYS_READ | abi::SYS_WRITE)
+}
+
+fn is_pipe(task: &Task, fd: Fd) -> bool {
+    task.fds().get(fd).medium == Some(Medium::Stream)
 }
 
 fn has_effect(call: &Syscall, need: &Need) -> bool {
@@ -167,7 +178,11 @@ impl TaskLog {
         Ok(())
     }
 
-    /// Whether a syscall concerns only the worker and its children, and the log has room for it.
+    fn is_busy_pipe(&self, current: &Current, call: &Syscall) -> bool {
+        is_transfer(call) && self.busy_pipes.has(call.fd()) && is_pipe(current, call.fd())
+    }
+
+    /// Whether a syscall concerns only the worker and its children, or a busy pipe, and the log has room for it.
     fn is_for_child(&self, current: &Current, call: &Syscall) -> bool {
         let Some(fds) = requests::fds_of(&current.memory(), call) else {
             return false;
@@ -177,7 +192,9 @@ impl TaskLog {
         }
         // A replay would repeat an earlier syscall on the fd, which may be closed by then.
         let is_own = |fd: &Fd| {
-            (self.pipes.contains(fd) || self.library_fds.contains(fd))
+            (self.pipes.contains(fd)
+                || self.library_fds.contains(fd)
+                || self.is_busy_pipe(current, call))
                 && !self.inputs.has_used(*fd)
                 && !rollback::closes(current, *fd)
         };
@@ -256,6 +273,9 @@ impl Protection {
         call: &Syscall,
     ) -> io::Result<Option<Need>> {
         let log = &mut self.task_log;
+        if self.schedule.since_point(Instant::now()) >= recording::BURST {
+            log.busy_pipes.end_burst();
+        }
         if matches!(traces::trace(call.nr, &call.args), Trace::Position(fd) if log.new_fds.contains(&Fd(fd)))
         {
             // It may block, and a point waits for the requests that the undo list reverses.
@@ -279,6 +299,27 @@ impl Protection {
             _ => false,
         };
         Ok(is_undone.then_some(Need::Nothing))
+    }
+
+    /// Call before the point of a request that the log has not taken.
+    pub fn before_required_point(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+    ) -> io::Result<()> {
+        let fd = call.fd();
+        if self.mode() == Mode::Implied
+            && is_transfer(call)
+            && requests::fds_of(&current.memory(), call).is_some()
+            && !current.is_regular_file(fd)?
+            && is_pipe(current, fd)
+        {
+            let log = &mut self.task_log;
+            log.busy_pipes
+                .on_point(fd, self.account.budget.borrowed_time());
+            log.is_worker |= log.busy_pipes.has(fd);
+        }
+        Ok(())
     }
 
     /// Call when a syscall has passed the gate, after any point that `need` asks for.

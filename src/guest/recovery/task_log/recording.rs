@@ -28,7 +28,7 @@ const MAX_WORK: Duration = Duration::from_secs(3600);
 /// The syscalls for one command. Heavier traffic on a pipe needs points, or is to use a direct stream.
 const MAX_SYSCALLS: u32 = 64;
 /// So soon after a point, such a syscall is logged even if another point would fit the budget.
-const BURST: Duration = Duration::from_millis(250);
+pub(super) const BURST: Duration = Duration::from_millis(250);
 /// An unprotected worker would not wait for home at most such syscalls, nor when it creates their pipes.
 /// Each is therefore charged this many requests, with this CPU time each.
 const REQUESTS_PER_SYSCALL: f64 = 2.0;
@@ -308,6 +308,10 @@ impl Protection {
         let Some((kind, is_checked)) = self.as_loggable(current, call, forward) else {
             return Ok(false);
         };
+        let requests = match self.task_log.is_busy_pipe(current, call) {
+            true => 1.0,
+            false => REQUESTS_PER_SYSCALL,
+        };
         let recording = &mut self.task_log.recording;
         if !recording.has_room(current, self.size)? {
             return Ok(false);
@@ -325,7 +329,7 @@ impl Protection {
         }
         if matches!(kind, Kind::Syscall { .. }) {
             let budget = &mut self.account.budget;
-            let time = REQUESTS_PER_SYSCALL * (budget.round_trip() + REQUEST_CPU).as_secs_f64();
+            let time = requests * (budget.round_trip() + REQUEST_CPU).as_secs_f64();
             budget.charge(Instant::now(), Cost::new(time, 0.0));
         }
         recording.attach(current, (call, forward), kind, is_checked)?;
