@@ -60,6 +60,8 @@ enum Telling {
     Little,
     /// The newest, in answer.
     Answer,
+    /// Only the sender's report, beside a note. A window would make the message nine times as long.
+    Note,
 }
 
 /// One node's part.
@@ -259,10 +261,11 @@ impl<I: Copy + Default> Gossip<I> {
             life: self.life,
             echo,
             sequence: self.sequence,
-            answer: telling != Telling::Answer,
+            answer: matches!(telling, Telling::All | Telling::Little),
             note: None,
             items: match telling {
                 Telling::Little => self.table.window(self.me, HOT, HOT, now),
+                Telling::Note => vec![self.table.item(self.me, now)],
                 _ => self.table.window(self.me, HOT, WINDOW, now),
             },
         }
@@ -276,7 +279,7 @@ impl<I: Copy + Default> Gossip<I> {
         now: Time,
     ) -> Option<Message<I>> {
         let index = self.table.index(node)?;
-        let mut message = self.message(index, Telling::Answer, now);
+        let mut message = self.message(index, Telling::Note, now);
         message.note = (note.len() <= MAX_NOTE).then_some(note);
         message.note.is_some().then_some(message)
     }

@@ -329,7 +329,7 @@ impl<I: Copy + Default> Table<I> {
         self.recent.extend(stamps.iter().map(|(_, index)| *index));
     }
 
-    fn item(&self, index: u32, now: Time) -> Item<I> {
+    pub fn item(&self, index: u32, now: Time) -> Item<I> {
         let entry = &self.entries[index as usize];
         let age = stamp(now).saturating_sub(entry.stamp);
         Item {

@@ -200,6 +200,14 @@ fn notes_arrive_once() {
 }
 
 #[test]
+fn a_note_carries_only_the_report_of_its_sender() {
+    let mut parts = parts(30);
+    run(&mut parts, 0, 5000, &joined);
+    let message = parts[0].message_with_note(B, Vec::new(), 5000).unwrap();
+    assert_eq!(Vec::from_iter(message.items.iter().map(|it| it.node)), [A]);
+}
+
+#[test]
 fn samples_are_of_those_that_can_be_had_and_each_as_likely() {
     let mut parts = parts(60);
     run(&mut parts, 0, 10_000, &joined);
