@@ -74,14 +74,66 @@ impl Listener {
     }
 
     fn exchange(&self, channel: &mut Channel, mut report: Report) -> io::Result<()> {
+        let mut sent_slots = Vec::new();
         loop {
             let (reply, orders) = mpsc::channel();
             let _ = self.events.send(Event::Report(report, reply));
-            let Ok(orders) = orders.recv() else {
+            let Ok(mut orders) = orders.recv() else {
                 return Ok(());
             };
+            match orders.slots == sent_slots {
+                true => orders.slots.clear(),
+                false => sent_slots.clone_from(&orders.slots),
+            }
             channel.send(&orders)?;
             report = channel.receive(SILENCE)?;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::applets::up::join::messages::{Orders, Slot};
+
+    #[test]
+    fn unchanged_slots_are_not_repeated() {
+        let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (address, secret) = (socket.local_addr().unwrap(), Secret::generate());
+        let (events, reports) = mpsc::channel();
+        let listener = Listener {
+            paths: Paths::under("/nonexistent"),
+            secret: secret.clone(),
+            events,
+        };
+        let thread = thread::spawn(move || listener.serve(socket.accept()?.0, Arc::new(())));
+        let mut channel = Channel::connect(address, &secret).unwrap();
+        let received = [2, 2, 3, 3].map(|count| {
+            channel.send(&Report::default()).unwrap();
+            let Ok(Event::Report(_, reply)) = reports.recv() else {
+                panic!("no report")
+            };
+            let slot = Slot {
+                name: "n".into(),
+                is_free: false,
+            };
+            let slots = vec![slot; count];
+            assert!(
+                reply
+                    .send(Orders {
+                        slots,
+                        ..Orders::exit(None)
+                    })
+                    .is_ok()
+            );
+            channel
+                .receive::<Orders>(channel::TIMEOUT)
+                .unwrap()
+                .slots
+                .len()
+        });
+        drop(channel);
+        assert!(thread.join().unwrap().is_err());
+        assert_eq!(received, [2, 0, 3, 0]);
     }
 }

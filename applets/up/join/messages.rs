@@ -1,5 +1,6 @@
 //! A node sends a [`Report`] every second, and the manager answers with [`Orders`]. Both carry the
-//! whole state, so a new connection continues where a broken one has ended.
+//! whole state, so a new connection continues where a broken one has ended. Only the list of nodes
+//! is not repeated.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -77,7 +78,7 @@ impl fmt::Display for Cause {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Orders {
     pub number: u32,
-    /// Indexed by the node number, less one.
+    /// Indexed by the node number, less one. Empty if they equal the previous ones on this connection.
     pub slots: Vec<Slot>,
     pub action: Action,
     /// Another node takes guests, or soon will.

@@ -173,7 +173,10 @@ fn maintain(first: Channel, connect: impl Fn() -> io::Result<Channel>, shared: &
         let mut shared = lock(shared);
         match result {
             Ok((State::Left(_) | State::Failed(_), _)) => return,
-            Ok((_, orders)) => {
+            Ok((_, mut orders)) => {
+                if orders.slots.is_empty() {
+                    orders.slots = std::mem::take(&mut shared.orders.slots);
+                }
                 (shared.orders, shared.last_reply) = (orders, Instant::now());
                 shared.refused_at = None;
             }
