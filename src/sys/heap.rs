@@ -9,3 +9,9 @@ pub(crate) fn reuse_blocks_up_to(bytes: i32) {
         libc::mallopt(libc::M_TRIM_THRESHOLD, 2 * bytes);
     }
 }
+
+/// Returns the pages of freed blocks to the kernel, also those between blocks that are in use.
+pub(crate) fn release_free_pages() {
+    // SAFETY: it takes no pointer, and leaves the blocks in use as they are.
+    unsafe { libc::malloc_trim(0) };
+}

@@ -238,6 +238,11 @@ fn a_job_outlives_the_nodes_that_join() {
 }
 
 #[test]
+fn home_keeps_nothing_of_the_nodes_that_have_left() {
+    expect_long("lifetimes", &[], &["measured mos-link mos-warden mosd"]);
+}
+
+#[test]
 fn workers_wait_for_a_node_without_filling_home() {
     struct Group(PathBuf);
     impl Drop for Group {

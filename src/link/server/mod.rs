@@ -57,6 +57,8 @@ struct Server {
     handshakes: BTreeMap<u64, Handshake>,
     /// Two nodes have more than one link if both called at once.
     links: BTreeMap<Key, SharedLink>,
+    /// Their number at the last tick.
+    link_count: usize,
     threads: Threads,
     last_needed: Instant,
     /// Hosts may share a jump host, which blocks a client after a burst of logins.
@@ -89,6 +91,7 @@ pub(crate) fn serve(paths: Paths, listener: UnixListener) -> io::Result<()> {
         peers: BTreeMap::new(),
         handshakes: BTreeMap::new(),
         links: BTreeMap::new(),
+        link_count: 0,
         threads: Threads::new(cpus, waker),
         last_needed: Instant::now(),
         next_login: Instant::now() + FIRST_LOGIN,
@@ -160,6 +163,10 @@ impl Server {
 
     fn tick(&mut self) {
         self.tick_links();
+        // The buffers of an ended link lie between smaller blocks that last, so the heap cannot shrink.
+        if self.links.len() < std::mem::replace(&mut self.link_count, self.links.len()) {
+            heap::release_free_pages();
+        }
         self.expire_handshakes();
         self.apply_settings();
         // A connection that could not be accepted for lack of fds causes no further event.
