@@ -15,7 +15,10 @@ use crate::wire::refusal::Retry;
 
 mod migrating;
 mod returning;
+mod stakes;
 mod starting;
+
+pub(crate) use stakes::{Interest, Stake};
 
 /// After it has said that it takes none from there, a node is not asked again for so many milliseconds.
 const SHUT: Time = 10_000;

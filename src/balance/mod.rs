@@ -18,6 +18,7 @@ mod sharing;
 mod stream;
 
 pub use balancer::{Asking, Balancer, Choice, Granted, Subject};
+pub(crate) use balancer::{Interest, Stake};
 pub(crate) use estimate::Server;
 pub use freezing::{Candidate, FreezeOrder, FreezeRules, Freezer};
 pub(crate) use links::{Link, Links, Observed};

@@ -71,6 +71,8 @@ pub(crate) enum Request {
     Backlog(SocketAddr, SocketAddr),
     /// The node will not return, so its connections are reset.
     Lost(Ipv4Addr),
+    /// Answered by the result of [`throughput`].
+    Throughput(Ipv4Addr),
 }
 
 /// What the socket of a relayed connection does not show, because loopback acknowledges at once.
@@ -227,6 +229,12 @@ pub(crate) fn ask(paths: &Paths, request: &Request) -> io::Result<Status> {
 /// Ends the wait for a node that no longer exists. Older link processes do not support this.
 pub(crate) fn report_lost(paths: &Paths, node: Ipv4Addr) -> io::Result<()> {
     Control::connect(paths)?.send(&Request::Lost(node), None)
+}
+
+/// The highest rate, in MB/s, at which the link to `node` has recently delivered data. `None` after
+/// little traffic, without a link, and from an older link process.
+pub(crate) fn throughput(paths: &Paths, node: Ipv4Addr) -> Option<f64> {
+    query(paths, &Request::Throughput(node)).unwrap_or_default()
 }
 
 /// Empty for a direct connection, or if the link process does not respond.

@@ -95,6 +95,11 @@ impl Link {
         self.used.elapsed()
     }
 
+    /// A lower bound of the bandwidth towards the peer, if recent traffic has shown one.
+    pub fn mb_per_s(&self) -> Option<f64> {
+        self.session.throughput().mb_per_s(Instant::now())
+    }
+
     /// `local` and `peer` are the addresses of the process's socket.
     pub fn backlog(&self, local: SocketAddr, peer: SocketAddr) -> Option<Backlog> {
         let (id, stream) = self.streams.iter().find(|it| it.1.serves(local, peer))?;

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use super::frame::{Frame, MAX_LONG_PAYLOAD, MAX_PAYLOAD, StreamId, Violation};
+use super::throughput::Throughput;
 use super::window::Window;
 
 /// Fewer bytes than this are acknowledged only with the next frame.
@@ -30,6 +31,7 @@ pub struct Session {
     received: u64,
     bytes_to_ack: usize,
     window: Window,
+    throughput: Throughput,
     has_long_records: bool,
 }
 
@@ -96,8 +98,14 @@ impl Session {
         self.kept.is_empty()
     }
 
+    /// That of the present carrier.
+    pub fn throughput(&self) -> &Throughput {
+        &self.throughput
+    }
+
     pub fn on_new_carrier(&mut self) {
         (self.transmitted, self.window) = (0, Window::default());
+        self.throughput = Throughput::default();
         self.unreliable.clear();
         // The acknowledgment of a repeated frame says nothing about the round trip.
         self.kept.iter_mut().for_each(|(_, at)| *at = None);
@@ -162,6 +170,7 @@ impl Session {
         if let Some(at) = sent_at {
             self.window
                 .on_ack(before - self.kept_bytes, before, now - at);
+            self.throughput.on_ack(before - self.kept_bytes, at, now);
         }
         Ok(())
     }

@@ -192,7 +192,7 @@ impl Balancer {
     }
 }
 
-fn without_one(site: &Site) -> Offer {
+pub(super) fn without_one(site: &Site) -> Offer {
     Offer::marginal(&Site {
         running: site.running - 1.0,
         ..*site

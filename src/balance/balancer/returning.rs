@@ -101,7 +101,7 @@ impl Balancer {
         asking
     }
 
-    fn is_slowed(&self, process: &Process) -> bool {
+    pub(super) fn is_slowed(&self, process: &Process) -> bool {
         (self.links.observed.get(&process.id)).is_some_and(|it| it.work.is_some())
     }
 

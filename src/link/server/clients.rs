@@ -140,6 +140,10 @@ impl Server {
                     let status = self.open(node, source);
                     self.reply(id, &status)?;
                 }
+                Request::Throughput(node) => {
+                    let rates = self.links_to(node).filter_map(|it| it.state().mb_per_s());
+                    self.reply(id, &rates.reduce(f64::max))?;
+                }
                 Request::Configure(settings) => {
                     self.clients.mosd = id;
                     self.configure(settings);

@@ -220,6 +220,11 @@ impl Membership {
         self.gossip.name(node)
     }
 
+    /// The address that forwards all traffic to `node`, if one does. It need not be that of a node.
+    pub fn hub_of(&self, node: Ipv4Addr) -> Option<Ipv4Addr> {
+        self.links.hub_of(node)
+    }
+
     pub fn standing(&self, node: Ipv4Addr) -> Standing {
         self.gossip.standing(node)
     }

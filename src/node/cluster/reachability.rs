@@ -1,5 +1,6 @@
 //! Detects nodes that answer gossip but not TCP, as behind a firewall that passes only UDP.
-//! Each node is probed once soon after it appears, and then one node at intervals.
+//! Each node is probed once soon after it appears, and then one node at intervals. A node behind a hub
+//! is probed only after a failure: its gossip takes the same links as its connections.
 
 use std::collections::HashMap;
 use std::io::{self, Write};
@@ -132,20 +133,24 @@ impl Reachability {
         if paused || self.probe.is_some() {
             return None;
         }
-        if let Some(node) = self.next_target.take() {
+        let target = self.next_target.take();
+        let is_in_doubt = |node| membership.hub_of(node).is_none() || self.is_unreachable(node);
+        if let Some(node) = target.filter(|node| is_in_doubt(*node)) {
             return Some(node);
         }
-        let pick = |usable: &dyn Fn(Ipv4Addr) -> bool| {
+        let pick = |wanted: &dyn Fn(Ipv4Addr) -> bool| {
+            let usable = |node| is_in_doubt(node) && wanted(node);
             Some(membership.sample(1, MAX_AGE, now, usable).first()?.node)
         };
         let new = pick(&|node| !self.last.contains_key(&node));
         let failed = pick(&|node| self.is_unreachable(node));
+        // Other nodes may have become unreachable meanwhile.
+        let retried = failed.filter(|_| random_u64().is_multiple_of(2));
+        let node = new.or(retried).or_else(|| pick(&|_| true));
         if new.or(failed).is_none() {
             self.next = now + IDLE_INTERVAL;
         }
-        // Other nodes may have become unreachable meanwhile.
-        let failed = failed.filter(|_| random_u64().is_multiple_of(2));
-        new.or(failed).or_else(|| pick(&|_| true))
+        node
     }
 
     /// Asks a node that a probe has reached about the opposite direction.

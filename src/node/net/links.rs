@@ -11,7 +11,7 @@ use mio::{Interest, Registry, Token};
 
 use super::addresses::local_addresses;
 use crate::config::joining::RELAY;
-use crate::config::links::LinksConf;
+use crate::config::links::{LinksConf, Route};
 use crate::config::{Config, Encryption, Paths, Security, outage};
 use crate::link::control::{self, Control, Event, Request, Settings};
 
@@ -67,6 +67,14 @@ impl Links {
     /// Whether `node` is in the `links` file, and so is never contacted directly.
     pub fn has_route(&self, node: Ipv4Addr) -> bool {
         self.0.borrow().settings.conf.routes.contains_key(&node)
+    }
+
+    /// The address that forwards all traffic to `node`, if one does.
+    pub fn hub_of(&self, node: Ipv4Addr) -> Option<Ipv4Addr> {
+        match self.0.borrow().settings.conf.routes.get(&node)? {
+            Route::Via(hub) => Some(*hub),
+            _ => None,
+        }
     }
 
     /// Whether it is known without a handshake that connections to `node` are relayed.

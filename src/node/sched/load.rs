@@ -109,13 +109,8 @@ impl Scheduler {
             .membership()
             .sample(limit, MAX_REPORT_AGE, now, usable);
         // These go first: a node is not used until it has answered the query for its features.
-        let sent = Instant::now();
         if !self.saves_traffic() {
-            self.actions.extend(
-                reports
-                    .iter()
-                    .filter_map(|it| self.probes.ping(it.node, sent)),
-            );
+            self.probe_paths(cluster, &Vec::from_iter(reports.iter().map(|it| it.node)));
         }
         let queries = self.features.query(reports.iter().map(|it| it.node), now);
         self.actions.extend(queries);

@@ -10,6 +10,7 @@ mod evacuation;
 mod features;
 mod freeze;
 mod fresh_loads;
+mod halves;
 mod load;
 mod login;
 mod meter;
@@ -42,6 +43,7 @@ use features::CpuFeatures;
 use freeze::Freezing;
 pub use freeze::create_freeze_file;
 use fresh_loads::FreshLoads;
+use halves::HubNote;
 use login::Login;
 use meter::Meter;
 use placement::Placements;
@@ -70,6 +72,8 @@ pub enum Action {
     Send(Message),
     /// Sends a message to another node's scheduler.
     Gossip(Ipv4Addr, Bargain),
+    /// Sends a query to a hub, or a hub's reply.
+    Hub(Ipv4Addr, HubNote),
 }
 
 pub struct Scheduler {
@@ -330,7 +334,7 @@ impl Scheduler {
             true => IDLE_CANDIDATES,
             false => CANDIDATES,
         };
-        let candidates = self.candidates(cx.cluster, limit, now);
+        let mut candidates = self.candidates(cx.cluster, limit, now);
         let (local_may, guests_may) = cx.cluster.modes().may_migrate();
         let mut processes: Vec<Process> = self.processes.values().map(|(_, it)| *it).collect();
         for process in &mut processes {
@@ -338,11 +342,17 @@ impl Scheduler {
             process.movable &= if is_local { local_may } else { guests_may };
         }
         let time = self.time(now);
+        self.probes.collect_test(now, &mut self.balancer.links);
         // A migration would distort the result.
         if self.migrations.is_empty() && !self.balancer.pools.are_leaving(site.node, time) {
-            let (paths, links) = (&cx.cluster.config().paths, &mut self.balancer.links);
-            self.probes
-                .test_bandwidth(paths, (&candidates, &processes), now, links);
+            let stake = |to: &Site, least_mb| self.balancer.stake(site, &processes, to, least_mb);
+            (self.probes).begin_test(&cx.cluster.config().paths, &candidates, stake, now);
+        }
+        // A return does not wait, since its guest may be losing time.
+        let is_home = |node: &Ipv4Addr| processes.iter().any(|it| it.home == *node);
+        let awaited = self.probes.awaited().filter(|it| !is_home(it));
+        for candidate in &mut candidates {
+            candidate.blocked |= Some(candidate.node) == awaited;
         }
         for request in self.balancer.consider(site, &processes, &candidates, time) {
             self.reserve(cx.cluster, &request);
@@ -400,8 +410,8 @@ impl Scheduler {
                     }
                 }
             }
-            // The sender has another version, and will try other nodes.
-            Err(_) => {}
+            // Of any other note, the sender has another version, and will try other nodes.
+            Err(_) => self.on_hub_note(cx.cluster, note, now),
         }
         self.take_actions()
     }

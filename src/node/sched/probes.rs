@@ -1,6 +1,7 @@
 //! Measures the round-trip time and bandwidth from this mosd to others.
 //!
-//! A ping is a reservation request that no node can grant, so every release answers it.
+//! A ping is a reservation request that no node can grant, so every release answers it. A path that
+//! another node forwards is not pinged, but derived from the links of that *hub* to its two ends.
 
 use std::collections::HashMap;
 use std::io;
@@ -9,9 +10,11 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use super::Action;
-use crate::balance::{Ask, Bargain, Costs, Link, Links, Process, Site};
+use super::halves::{self, Half};
+use crate::balance::{Ask, Bargain, Costs, Interest, Link, Links, Site, Stake};
 use crate::config::Paths;
-use crate::node::diagnosis::bandwidth::{self, Bandwidth};
+use crate::link::control;
+use crate::node::diagnosis::bandwidth::{self, Accuracy, Bandwidth};
 
 /// Within one machine, delays up to this length come from CPU scheduling.
 const SCHEDULING_S: f64 = 0.01;
@@ -28,9 +31,62 @@ const DISTURBED_INTERVAL: Duration = Duration::from_secs(120);
 const WINDOW_MB: f64 = 0.064;
 /// The bandwidth is measured only if a process or its data would take this many seconds.
 const LONG_TRANSFER_S: f64 = 0.5;
-/// The time between bandwidth tests, divided by the number of known nodes. This bounds the
-/// traffic of the whole cluster.
+/// A test ends at this multiple of the rate below which it is needed.
+const MARGIN: f64 = 1.5;
+/// A link's own traffic confirms its measured bandwidth by reaching this part of it.
+const CONFIRMED: f64 = 0.8;
+/// The time between bandwidth tests, divided by the number of known nodes.
 const SPACING: Duration = Duration::from_millis(250);
+/// With more known nodes, tests that no migration waits for are subject to the budget.
+const FEW_PEERS: usize = 4;
+/// The budget of a home. The nodes that have its guests share as much again.
+const BUDGET_MB_PER_S: f64 = 0.1;
+/// How far ahead the budget may be spent.
+const CREDIT: Duration = Duration::from_secs(600);
+/// The least time between queries to hubs. It is a little less than a round.
+const QUERY_INTERVAL: Duration = Duration::from_millis(900);
+/// A node is pinged after this many queries about it in vain.
+const MAX_QUERIES: u32 = 2;
+
+/// The bandwidth of a forwarded path: that of its slower half.
+#[derive(Clone, Copy)]
+struct Derived {
+    mb_per_s: f64,
+    /// Both halves were measured.
+    is_measured: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Tested {
+    at: Instant,
+    round_trip_s: f64,
+    /// `None` until the test has ended, and if it has failed.
+    accuracy: Option<Accuracy>,
+}
+
+/// Why a link is due for a test.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Due {
+    Outdated,
+    Unknown,
+    /// The round trip shows that the path is no longer the one that was tested.
+    Changed,
+}
+
+/// A test that is to begin.
+#[derive(Clone, Copy)]
+struct Plan {
+    node: Ipv4Addr,
+    stake: Stake,
+    due: Due,
+}
+
+impl Plan {
+    /// Whether a migration waits for the result.
+    fn is_urgent(&self) -> bool {
+        self.stake.interest == Interest::Pending && self.due != Due::Outdated
+    }
+}
 
 #[derive(Default)]
 struct Peer {
@@ -42,10 +98,11 @@ struct Peer {
     /// queueing delay that a migration causes.
     shortest_s: [Option<f64>; 2],
     mb_per_s: Option<f64>,
-    /// The time of the last bandwidth test, and the round trip then.
-    tested: Option<(Instant, f64)>,
-    /// That test has shared the link with other traffic.
-    was_disturbed: bool,
+    tested: Option<Tested>,
+    derived: Option<Derived>,
+    /// The queries about this node since its hub has last described it.
+    queries: u32,
+    next_query: Option<Instant>,
 }
 
 impl Peer {
@@ -53,16 +110,41 @@ impl Peer {
         self.shortest_s.into_iter().flatten().reduce(f64::min)
     }
 
-    /// The measured bandwidth, or else the assumed one.
+    /// The measured bandwidth, or else the derived or assumed one.
     fn mb_per_s(&self) -> f64 {
         let assumed = WINDOW_MB / self.round_trip_s().unwrap_or_default();
         let lan = Costs::default().move_mb_per_s;
-        self.mb_per_s.unwrap_or(assumed.min(lan))
+        let derived = self.derived.map(|it| it.mb_per_s);
+        self.mb_per_s.or(derived).unwrap_or(assumed.min(lan))
+    }
+
+    fn is_measured(&self) -> bool {
+        self.mb_per_s.is_some()
+            && self
+                .tested
+                .is_some_and(|it| it.accuracy != Some(Accuracy::Sufficient))
+    }
+
+    fn due(&self, now: Instant) -> Option<Due> {
+        let round_trip_s = self.round_trip_s().filter(|_| self.pending.is_none())?;
+        let Some(tested) = self.tested else {
+            return (!self.derived.is_some_and(|it| it.is_measured)).then_some(Due::Unknown);
+        };
+        let interval = match tested.accuracy {
+            _ if differ(tested.round_trip_s, round_trip_s) => return Some(Due::Changed),
+            // A larger process may need more.
+            Some(Accuracy::Sufficient) => return Some(Due::Unknown),
+            Some(Accuracy::Disturbed) => DISTURBED_INTERVAL,
+            Some(Accuracy::Exact) | None => BANDWIDTH_INTERVAL,
+        };
+        (now > tested.at + interval).then_some(Due::Outdated)
     }
 
     fn on_bandwidth(&mut self, result: Bandwidth) {
-        self.was_disturbed = result.is_lower_bound;
-        if !result.is_lower_bound || result.mb_per_s > self.mb_per_s() {
+        if let Some(tested) = &mut self.tested {
+            tested.accuracy = Some(result.accuracy);
+        }
+        if result.accuracy == Accuracy::Exact || result.mb_per_s > self.mb_per_s() {
             self.mb_per_s = Some(result.mb_per_s);
         }
     }
@@ -93,8 +175,11 @@ pub struct Probes {
     peers: HashMap<Ipv4Addr, Peer>,
     /// Counts down, whereas the IDs of real requests count up.
     last_id: u32,
-    test: Option<(Ipv4Addr, JoinHandle<io::Result<Bandwidth>>)>,
+    next_query: Option<Instant>,
+    test: Option<(Plan, JoinHandle<io::Result<Bandwidth>>)>,
     next_test: Option<Instant>,
+    /// The time at which the budget will have paid for the tests so far.
+    paid_at: Option<Instant>,
 }
 
 impl Probes {
@@ -103,6 +188,71 @@ impl Probes {
     pub fn runs_while_idle(&self) -> bool {
         const MAX_PEERS: usize = 64;
         self.peers.len() <= MAX_PEERS
+    }
+
+    /// Which of the `nodes` behind one hub to ask it about. The result is empty if no query is due.
+    pub fn query(&mut self, nodes: impl Iterator<Item = Ipv4Addr>, now: Instant) -> Vec<Ipv4Addr> {
+        if self.next_query.is_some_and(|at| now < at) {
+            return Vec::new();
+        }
+        let is_due = |node: &Ipv4Addr| {
+            let next = self.peers.get(node).and_then(|it| it.next_query);
+            next.is_none_or(|at| at <= now)
+        };
+        let due = Vec::from_iter(nodes.filter(is_due).take(halves::MAX_NODES));
+        for node in &due {
+            let peer = self.peers.entry(*node).or_default();
+            peer.queries = peer.queries.saturating_add(1);
+            let is_futile = peer.queries > MAX_QUERIES;
+            peer.next_query = Some(
+                now + if is_futile {
+                    PING_INTERVAL
+                } else {
+                    RETRY_INTERVAL
+                },
+            );
+            self.next_query = Some(now + QUERY_INTERVAL);
+        }
+        due
+    }
+
+    /// Whether a node's hub does not describe it, as an older one does not.
+    pub fn lacks_half(&self, node: Ipv4Addr) -> bool {
+        self.peers
+            .get(&node)
+            .is_some_and(|it| it.queries > MAX_QUERIES)
+    }
+
+    /// What this node, as a hub, knows of its link to `node`.
+    pub fn half(&self, node: Ipv4Addr) -> Option<Half> {
+        let peer = self.peers.get(&node)?;
+        Some(Half {
+            node,
+            round_trip_s: peer.round_trip_s()? as f32,
+            mb_per_s: peer.mb_per_s() as f32,
+            is_measured: peer.is_measured(),
+        })
+    }
+
+    /// Rates the path to `node` like the link to its `hub`, as long as no more is known.
+    pub fn assume_first_half(&self, hub: Ipv4Addr, node: Ipv4Addr, links: &mut Links) {
+        if self.half(node).is_none() {
+            links.set(node, self.peers.get(&hub).and_then(|it| it.link(hub)));
+        }
+    }
+
+    /// Derives the path to `far.node` from the link to its `hub`, and the hub's link to it.
+    pub fn on_half(&mut self, hub: Ipv4Addr, far: Half, now: Instant, links: &mut Links) {
+        let (Some(near), Some(peer)) = (self.half(hub), self.peers.get_mut(&far.node)) else {
+            return;
+        };
+        peer.shortest_s = [Some(f64::from(near.round_trip_s) + f64::from(far.round_trip_s)); 2];
+        peer.derived = Some(Derived {
+            mb_per_s: near.mb_per_s.min(far.mb_per_s).into(),
+            is_measured: near.is_measured && far.is_measured,
+        });
+        (peer.queries, peer.next_query, peer.pending) = (0, Some(now + PING_INTERVAL), None);
+        links.set(far.node, peer.link(far.node));
     }
 
     /// Begins a series of pings if one is due.
@@ -158,103 +308,149 @@ impl Probes {
         None
     }
 
-    /// Collects a finished bandwidth test, and starts another if one of `processes` may need it.
-    pub fn test_bandwidth(
-        &mut self,
-        paths: &Paths,
-        (sites, processes): (&[Site], &[Process]),
-        now: Instant,
-        links: &mut Links,
-    ) {
-        if let Some((node, thread)) = self.test.take_if(|it| it.1.is_finished()) {
-            let peer = self.peers.entry(node).or_default();
-            match thread.join() {
-                Ok(Ok(result)) => {
-                    let ms = peer.round_trip_s().unwrap_or_default() * 1e3;
-                    let busy = if result.is_lower_bound { "busy " } else { "" };
-                    let mbit = result.mb_per_s * 8.0;
-                    log::info!("{busy}link to {node}: {ms:.1} ms, {mbit:.0} Mbit/s");
-                    peer.on_bandwidth(result);
-                }
-                failure => log::debug!("cannot measure the bandwidth to {node}: {failure:?}"),
-            }
-            links.set(node, peer.link(node));
-        }
-        let movable = processes.iter().filter(|it| it.movable);
-        let sizes = movable.map(|it| it.memory.max(it.call_mb * it.left()));
-        let Some(largest) = sizes.reduce(f64::max) else {
+    /// Takes the result of a bandwidth test, if one has ended.
+    pub fn collect_test(&mut self, now: Instant, links: &mut Links) {
+        let Some((plan, thread)) = self.test.take_if(|(_, thread)| thread.is_finished()) else {
             return;
         };
-        if self.test.is_some() || self.next_test.is_some_and(|at| now < at) {
+        match thread.join() {
+            Ok(Ok(result)) => self.on_result(plan, result, now, links),
+            failure => log::debug!("cannot measure the bandwidth to {}: {failure:?}", plan.node),
+        }
+    }
+
+    fn on_result(&mut self, plan: Plan, result: Bandwidth, now: Instant, links: &mut Links) {
+        let sharers = match plan.stake.interest {
+            Interest::Remote | Interest::OfGuest => self.peers.len(),
+            Interest::OfHome | Interest::Pending => 1,
+        };
+        let cost = Duration::from_secs_f64(result.megabytes * sharers as f64 / BUDGET_MB_PER_S);
+        if self.peers.len() > FEW_PEERS && !plan.is_urgent() {
+            self.paid_at = Some(self.paid_at.map_or(now, |at| at.max(now)) + cost);
+        }
+        let (node, peer) = (plan.node, self.peers.entry(plan.node).or_default());
+        let ms = peer.round_trip_s().unwrap_or_default() * 1e3;
+        let (busy, bound) = match result.accuracy {
+            Accuracy::Exact => ("", ""),
+            Accuracy::Disturbed => ("busy ", ""),
+            Accuracy::Sufficient => ("", "at least "),
+        };
+        let mbit = result.mb_per_s * 8.0;
+        log::info!("{busy}link to {node}: {ms:.1} ms, {bound}{mbit:.0} Mbit/s");
+        peer.on_bandwidth(result);
+        links.set(node, peer.link(node));
+    }
+
+    /// Begins the most important bandwidth test that is due. `stake` gives what depends on the
+    /// link to a site, counting only processes of at least so many megabytes.
+    pub fn begin_test(
+        &mut self,
+        paths: &Paths,
+        sites: &[Site],
+        stake: impl Fn(&Site, f64) -> Option<Stake>,
+        now: Instant,
+    ) {
+        let Some(plan) = self.plan(sites, stake, now) else {
             return;
+        };
+        let (paths, peer) = (paths.clone(), self.peers.entry(plan.node).or_default());
+        let round_trip_s = peer.round_trip_s().unwrap_or_default();
+        let test = Test {
+            node: plan.node,
+            round_trip_s,
+            sufficient_mb_per_s: MARGIN * plan.stake.megabytes / LONG_TRANSFER_S,
+            expected_mb_per_s: peer.mb_per_s.filter(|_| plan.due == Due::Outdated),
+            trusts_traffic: plan.due != Due::Changed,
+        };
+        let thread = std::thread::Builder::new().spawn(move || test.run(&paths));
+        self.test = thread.ok().map(|thread| (plan, thread));
+    }
+
+    /// Chooses a test, and records that it begins.
+    fn plan(
+        &mut self,
+        sites: &[Site],
+        stake: impl Fn(&Site, f64) -> Option<Stake>,
+        now: Instant,
+    ) -> Option<Plan> {
+        if self.test.is_some() || self.next_test.is_some_and(|at| now < at) {
+            return None;
         }
-        let due = sites.iter().find_map(|&Site { node, .. }| {
-            let peer = self.peers.get(&node)?;
-            let round_trip_s = peer.round_trip_s()?;
-            let matters = largest / peer.link(node)?.mb_per_s >= LONG_TRANSFER_S;
-            let interval = match peer.was_disturbed {
-                true => DISTURBED_INTERVAL,
-                false => BANDWIDTH_INTERVAL,
-            };
-            let is_due =
-                |(at, then): (Instant, f64)| now > at + interval || differ(then, round_trip_s);
-            (matters && peer.pending.is_none() && peer.tested.is_none_or(is_due))
-                .then_some((node, round_trip_s))
+        let plans = sites.iter().filter_map(|site| {
+            let (node, peer) = (site.node, self.peers.get(&site.node)?);
+            let due = peer.due(now)?;
+            let stake = stake(site, LONG_TRANSFER_S * peer.link(node)?.mb_per_s)?;
+            Some(Plan { node, stake, due })
         });
-        if let Some((node, round_trip_s)) = due {
-            self.peers.entry(node).or_default().tested = Some((now, round_trip_s));
-            self.next_test = Some(now + SPACING * self.peers.len() as u32);
-            let paths = paths.clone();
-            let test = move || bandwidth::measure(&paths, node, round_trip_s);
-            self.test = std::thread::Builder::new()
-                .spawn(test)
-                .ok()
-                .map(|thread| (node, thread));
-        }
+        let has_budget = self.paid_at.is_none_or(|at| at <= now + CREDIT);
+        let is_allowed = |plan: &Plan| {
+            plan.is_urgent()
+                || self.peers.len() <= FEW_PEERS
+                || has_budget && plan.stake.interest != Interest::Remote
+        };
+        let plan = (plans.filter(is_allowed))
+            .max_by_key(|it| (it.is_urgent(), it.due, it.stake.interest))?;
+        self.next_test = Some(now + SPACING * self.peers.len() as u32);
+        let peer = self.peers.get_mut(&plan.node)?;
+        peer.tested = Some(Tested {
+            at: now,
+            round_trip_s: peer.round_trip_s()?,
+            accuracy: None,
+        });
+        Some(plan)
+    }
+
+    /// The node to which no process should migrate until its test has ended.
+    pub fn awaited(&self) -> Option<Ipv4Addr> {
+        let (plan, _) = self.test.as_ref()?;
+        plan.is_urgent().then_some(plan.node)
+    }
+}
+
+/// The part of a bandwidth test that runs on a thread.
+struct Test {
+    node: Ipv4Addr,
+    round_trip_s: f64,
+    sufficient_mb_per_s: f64,
+    /// The result of the previous test, if this one merely repeats it.
+    expected_mb_per_s: Option<f64>,
+    /// What a relayed link has carried lately applies to the present path.
+    trusts_traffic: bool,
+}
+
+impl Test {
+    fn run(&self, paths: &Paths) -> io::Result<Bandwidth> {
+        let measure = || {
+            bandwidth::measure(
+                paths,
+                self.node,
+                self.round_trip_s,
+                self.sufficient_mb_per_s,
+            )
+        };
+        let shown = control::throughput(paths, self.node).and_then(|it| self.result_from(it));
+        shown.map_or_else(measure, Ok)
+    }
+
+    /// The result, if traffic at this rate makes the test unnecessary.
+    fn result_from(&self, shown_mb_per_s: f64) -> Option<Bandwidth> {
+        let (mb_per_s, accuracy) = match self.expected_mb_per_s {
+            _ if !self.trusts_traffic => return None,
+            _ if shown_mb_per_s >= self.sufficient_mb_per_s => {
+                (shown_mb_per_s, Accuracy::Sufficient)
+            }
+            Some(expected) if shown_mb_per_s >= CONFIRMED * expected => {
+                (expected.max(shown_mb_per_s), Accuracy::Exact)
+            }
+            _ => return None,
+        };
+        Some(Bandwidth {
+            mb_per_s,
+            accuracy,
+            megabytes: 0.0,
+        })
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_test_beside_other_traffic_never_lowers_the_rating() {
-        let mut peer = Peer {
-            shortest_s: [Some(0.0002); 2],
-            ..Peer::default()
-        };
-        let results = [
-            (18.0, true),
-            (11.0, false),
-            (2.0, true),
-            (12.0, true),
-            (900.0, true),
-        ];
-        let ratings = results.map(|(mb_per_s, is_lower_bound)| {
-            peer.on_bandwidth(Bandwidth {
-                mb_per_s,
-                is_lower_bound,
-            });
-            peer.link(Ipv4Addr::new(10, 0, 0, 2)).unwrap().mb_per_s
-        });
-        assert_eq!(ratings, [100.0, 11.0, 11.0, 12.0, 900.0]);
-    }
-
-    #[test]
-    fn a_longer_round_trip_counts_once_it_is_confirmed() {
-        let (node, mut now) = (Ipv4Addr::new(10, 0, 0, 2), Instant::now());
-        let (mut probes, mut links) = (Probes::default(), Links::default());
-        let results = [200, 30_000, 30_000, 900_000, 200].map(|micros| {
-            now += PING_INTERVAL;
-            let mut ping = probes.ping(node, now);
-            while let Some(Action::Gossip(_, Bargain::Ask(ask))) = ping {
-                assert!(probes.on_reply(node, 1, now, &mut links).is_none());
-                now += Duration::from_micros(micros);
-                ping = probes.on_reply(node, ask.id, now, &mut links);
-            }
-            (links.round_trip_s(node) * 1e6).round() as u32
-        });
-        assert_eq!(results, [200, 200, 30_000, 30_000, 200]);
-    }
-}
+mod tests;

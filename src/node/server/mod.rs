@@ -401,6 +401,10 @@ impl Server {
                     let membership = self.cluster.membership_mut();
                     membership.send_note(node, codec::encode(&note), Instant::now());
                 }
+                Action::Hub(node, note) => {
+                    let membership = self.cluster.membership_mut();
+                    membership.send_note(node, note.encode(), Instant::now());
+                }
             }
         }
     }

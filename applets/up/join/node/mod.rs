@@ -158,7 +158,7 @@ impl<'a> Node<'a> {
         }
         let measure = || {
             verify::reach(&node.paths, HOME)?;
-            measure_bandwidth(&node.paths, HOME, 0.0)
+            measure_bandwidth(&node.paths, HOME, 0.0, MAX_MB_PER_S)
         };
         let measured = (1..REACH_ATTEMPTS).fold(measure(), |it, _| it.or_else(|_| measure()));
         node.mb_per_s = measured?.mb_per_s.min(MAX_MB_PER_S);

@@ -1,7 +1,7 @@
 //! Decisions over a link of 30 ms and 50 Mbit/s.
 
 use super::*;
-use crate::balance::Link;
+use crate::balance::{Interest, Link};
 
 const LINK: Link = Link {
     round_trip_s: 0.03,
@@ -63,6 +63,49 @@ fn a_process_leaves_only_if_it_gains_and_the_pause_is_a_tenth_of_its_age() {
                 assert!(second <= latest || memory > 14.0, "{model:?}");
             }
         }
+    }
+}
+
+#[test]
+fn a_link_is_urgent_only_for_a_process_that_could_gain_by_it() {
+    let (balancer, busy) = (far_from(B), process(1, 10.0));
+    let asleep = Process {
+        demand: 0.0,
+        ..busy
+    };
+    let third = Ipv4Addr::new(10, 9, 9, 9);
+    for (process, running, least_mb, expected) in [
+        (busy, 2.0, 5.0, Some(Interest::Pending)),
+        (busy, 2.0, 50.0, None),
+        (busy, 1.0, 5.0, Some(Interest::OfHome)),
+        (asleep, 2.0, 5.0, Some(Interest::OfHome)),
+        (
+            Process { home: B, ..busy },
+            1.0,
+            5.0,
+            Some(Interest::OfGuest),
+        ),
+        (
+            Process {
+                home: third,
+                ..busy
+            },
+            1.0,
+            5.0,
+            Some(Interest::Remote),
+        ),
+        (
+            Process {
+                home: third,
+                ..busy
+            },
+            2.0,
+            5.0,
+            Some(Interest::Pending),
+        ),
+    ] {
+        let stake = balancer.stake(&place(A, running), &[process], &place(B, 0.0), least_mb);
+        assert_eq!(stake.map(|it| it.interest), expected, "{process:?}");
     }
 }
 
