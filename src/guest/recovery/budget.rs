@@ -39,6 +39,9 @@ const RATIO: f64 = 0.3;
 const SLOW_LINK: f64 = 40e6;
 const FAST_LINK: f64 = 300e6;
 const LARGE_BYTES: u64 = 256 << 10;
+/// On any link, compression may take this share of the time between points. A thousand workers may
+/// share the link, whereas each rates it by its own requests.
+const COMPRESSION_SHARE: f64 = 0.001;
 
 /// The memory that a point has yet to examine, in bytes.
 #[derive(Clone, Copy, Default)]
@@ -84,6 +87,8 @@ pub struct Budget {
     /// The time of the longest point, and of a usual one with little new memory.
     longest: f64,
     usual: Option<f64>,
+    /// The value of `since` at the last point.
+    point_at: Instant,
 }
 
 impl Budget {
@@ -100,6 +105,7 @@ impl Budget {
             undeclared: 0.0,
             longest: 0.0,
             usual: None,
+            point_at: now,
         }
     }
 
@@ -245,6 +251,7 @@ impl Budget {
     }
 
     pub fn on_point(&mut self, cost: Cost, pending: Pending) {
+        self.point_at = self.since;
         self.longest = self.longest.max(cost.time);
         if pending.new < LARGE_BYTES {
             let usual = self.usual.unwrap_or(cost.time);
@@ -295,8 +302,10 @@ impl Budget {
 
     pub fn should_compress(&self, pending: Pending) -> bool {
         let is_large = pending.new >= LARGE_BYTES || pending.changed >= 32 * LARGE_BYTES;
-        self.has_job == Some(true)
-            && self.link.speed() < if is_large { FAST_LINK } else { SLOW_LINK }
+        let is_slow = self.link.speed() < if is_large { FAST_LINK } else { SLOW_LINK };
+        let seconds = (pending.new + pending.changed) as f64 * ENCODE_TIME;
+        let is_rare = seconds < COMPRESSION_SHARE * (self.since - self.point_at).as_secs_f64();
+        self.has_job == Some(true) && (is_slow || is_rare)
     }
 }
 
@@ -408,6 +417,22 @@ mod tests {
         budget.on_request(Sample::new(0, ms(900)));
         budget.on_request(Sample::new(450_000, ms(900)));
         assert!(budget.cost_of(work, true).time < 0.17);
+    }
+
+    #[test]
+    fn a_rare_point_is_compressed_for_any_link() {
+        let pending = Pending {
+            new: 0,
+            changed: 400_000,
+        };
+        let mut budget = laptop(Mode::Implied);
+        budget.on_request(Sample::new(9_000_000, ms(100)));
+        let compresses = [10_000, 100].map(|pause| {
+            budget.on_point(Cost::ZERO, pending);
+            budget.shortfall(budget.since + ms(pause), Cost::ZERO);
+            budget.should_compress(pending)
+        });
+        assert_eq!(compresses, [true, false]);
     }
 
     #[test]
