@@ -10,7 +10,14 @@ pub(crate) fn reuse_blocks_up_to(bytes: i32) {
     }
 }
 
+/// Has all threads share one heap. Call it before the second thread starts.
+pub(crate) fn use_one_arena() {
+    // SAFETY: the call takes no pointer.
+    unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
+}
+
 /// Returns the pages of freed blocks to the kernel, also those between blocks that are in use.
+/// Without [`use_one_arena`], each further thread keeps the free end of its own heap.
 pub(crate) fn release_free_pages() {
     // SAFETY: it takes no pointer, and leaves the blocks in use as they are.
     unsafe { libc::malloc_trim(0) };

@@ -74,6 +74,7 @@ pub(crate) fn serve(paths: Paths, listener: UnixListener) -> io::Result<()> {
         return Err(io::ErrorKind::InvalidData.into());
     };
     heap::reuse_blocks_up_to(REUSED_BLOCK);
+    heap::use_one_arena();
     Proxy::remove_stale(&paths);
     let poll = Poll::new()?;
     let waker = Waker::new(poll.registry(), Token(ARRIVALS as usize))?;
