@@ -126,7 +126,10 @@ impl Warden {
         let is_deferred = notices.defer(circumstances, lost, others, Instant::now());
         if is_deferred {
             self.tree.stderr().hold(lost.pid);
-            if let Err(error) = stubs::omit_lost(lost.pid.0) {
+            // A standard error of its own must still show why it has died.
+            if self.tree.stderr().is_behind(lost.pid, 2)
+                && let Err(error) = stubs::omit_lost(lost.pid.0)
+            {
                 log::debug!("cannot remove the message of {}: {error}", lost.pid);
             }
         }

@@ -1,7 +1,7 @@
 //! Combines the messages about processes that are lost together on one node. This module does no I/O.
 //!
-//! A job with few processes there gets a message for each. Otherwise only the first loss that may end the
-//! job is reported at once, since the job could exit before a combined message.
+//! A job with few processes there gets a message for each. Otherwise a loss that may end the job is reported
+//! at once if it is the first or leaves another file incomplete, since the job could exit before a combined message.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::Ipv4Addr;
@@ -67,6 +67,8 @@ pub(crate) struct Notices {
     recent: HashMap<Circumstances, Instant>,
     /// The processes in combined messages.
     combined: HashMap<Pid, Instant>,
+    /// The incomplete files that separate messages have named.
+    named: HashMap<String, Instant>,
 }
 
 impl Notices {
@@ -81,12 +83,16 @@ impl Notices {
     ) -> bool {
         self.recent.retain(|_, at| now - *at < RECENT);
         self.combined.retain(|_, at| now - *at < RECENT);
+        self.named.retain(|_, at| now - *at < RECENT);
         let is_same_node = |it: &Circumstances| it.node == circumstances.node;
         if others < MAX_SEPARATE && !self.recent.keys().any(is_same_node) {
             return false;
         }
         let is_sequel = self.recent.insert(circumstances.clone(), now).is_some();
-        if !is_sequel && !circumstances.is_replaced {
+        let files = &process.files.incomplete;
+        let is_known = is_sequel && files.iter().all(|it| self.named.contains_key(it));
+        if !is_known && !circumstances.is_replaced {
+            self.named.extend(files.iter().map(|it| (it.clone(), now)));
             return false;
         }
         self.combined.insert(process.pid, now);
@@ -106,7 +112,7 @@ impl Notices {
         });
         let notice = &mut self.pending[index];
         notice.count += 1;
-        notice.commands.insert(process.command.clone());
+        (notice.commands).extend(Some(process.command.clone()).filter(|it| !it.is_empty()));
         notice.files.extend(&process.files);
         notice.due_at = match others {
             0 => now,
@@ -186,7 +192,8 @@ mod tests {
     #[test]
     fn a_loss_that_may_end_the_job_is_not_delayed() {
         let (mut notices, now) = (Notices::default(), Instant::now());
-        assert_eq!(lose(&mut notices, 3, 32, false, now), 1);
+        // They have two files.
+        assert_eq!(lose(&mut notices, 4, 32, false, now), 2);
         assert!(notices.take_due(now).is_empty());
         assert!(texts(notices.take_due(now + QUIET_TIME))[0].starts_with("2 more processes"));
     }
