@@ -156,7 +156,12 @@ impl Account {
         if let Some(loan) = self.budget.loan_for(shortfall).filter(|_| may_borrow) {
             self.borrow(current, loan)?;
         }
-        Ok(self.budget.shortfall(Instant::now(), need).is_none())
+        let shortfall = self.budget.shortfall(Instant::now(), need);
+        if let Some(missing) = shortfall {
+            log::trace!(target: "mos::recovery", "process {}: lacks {missing:?} of {need:?} at {:.0} bytes/s",
+                current.home_pid(), self.budget.link().speed());
+        }
+        Ok(shortfall.is_none())
     }
 
     /// Whether the home node has a job budget, and all that came with it.

@@ -172,6 +172,10 @@ impl Budget {
 
     fn earn(&mut self, now: Instant) {
         let elapsed = now - std::mem::replace(&mut self.since, now);
+        // A debt on the link is one of bytes, which take less time at a higher speed.
+        let relief = self.credit.link.min(0.0) * (1.0 / self.link.grow_older(elapsed) - 1.0);
+        self.credit.link += relief;
+        self.add_credit(relief, 0.0);
         if self.mode == Mode::Requested {
             self.add_credit(
                 REQUESTED_SHARE * elapsed.as_secs_f64(),
@@ -461,6 +465,27 @@ mod tests {
         let (now, need) = (budget.since, Cost::new(0.5, 0.25));
         assert_eq!(budget.shortfall(now, need), None);
         assert_eq!(budget.for_sibling(now).shortfall(now, need), Some(need));
+    }
+
+    #[test]
+    fn a_stalled_point_does_not_prevent_all_later_ones() {
+        let mut budget = Budget::new(Mode::Implied, Instant::now());
+        let (start, bytes) = (budget.since, 450_000);
+        budget.on_request(Sample::new(0, ms(1)));
+        budget.on_request(Sample::new(bytes, ms(3000)));
+        let work = Work {
+            bytes,
+            ..Work::default()
+        };
+        budget.charge(start, budget.cost_of(work, true));
+        let debt =
+            |budget: &mut Budget, age| budget.shortfall(start + ms(age), Cost::ZERO).unwrap();
+        assert!(debt(&mut budget, 10_000).link > 2.9);
+        let later = debt(&mut budget, 60_000);
+        assert!(later.link < 0.01 && later.time < 0.01);
+        // A link that is really slow shows that at once.
+        budget.on_request(Sample::new(bytes, ms(3000)));
+        assert!(budget.cost_of(work, true).link > 2.9);
     }
 
     #[test]

@@ -11,6 +11,10 @@ const MIN_SAMPLE: u64 = 32 << 10;
 const HOME_DELAYS: u32 = 6;
 /// The weight of a sample that is slower than the estimate.
 const DECAY: f64 = 0.1;
+/// A low speed may have come from a busy moment, and would prevent the points that could correct it. Without
+/// a sample for this long, it doubles at this interval until it is the assumed one.
+const FRESH_TIME: Duration = Duration::from_secs(10);
+const DOUBLING_TIME: Duration = Duration::from_secs(4);
 
 /// A request that has been answered.
 #[derive(Clone, Copy, Default)]
@@ -41,6 +45,8 @@ pub fn shows_speed(bytes: u64) -> bool {
 pub struct Link {
     round_trip: Option<f64>,
     speed: Option<f64>,
+    /// The time since the last sample that has shown the speed.
+    age: Duration,
 }
 
 impl Link {
@@ -51,11 +57,24 @@ impl Link {
             return;
         }
         let (min, max) = self.possible_speeds(sample);
+        let is_guess = std::mem::take(&mut self.age) > FRESH_TIME;
         if min > self.speed() {
             self.speed = Some(min);
         } else if max < self.speed() {
-            self.speed = Some(self.speed.map_or(max, |it| it + DECAY * (max - it)));
+            let measured = self.speed.filter(|_| !is_guess);
+            self.speed = Some(measured.map_or(max, |it| it + DECAY * (max - it)));
         }
+    }
+
+    /// Returns the factor by which the speed has risen in this time.
+    pub fn grow_older(&mut self, elapsed: Duration) -> f64 {
+        self.age += elapsed;
+        let stale = self.age.saturating_sub(FRESH_TIME).min(elapsed);
+        let (before, assumed) = (self.speed(), self.assumed_speed());
+        if before < assumed {
+            self.speed = Some(assumed.min(before * stale.div_duration_f64(DOUBLING_TIME).exp2()));
+        }
+        self.speed() / before
     }
 
     /// Whether the sample would make the link look much slower.
@@ -78,8 +97,12 @@ impl Link {
 
     /// In bytes per second.
     pub fn speed(self) -> f64 {
+        self.speed.unwrap_or(self.assumed_speed())
+    }
+
+    fn assumed_speed(self) -> f64 {
         let is_distant = self.round_trip() > 0.005;
-        self.speed.unwrap_or(if is_distant { 5e6 } else { 100e6 })
+        if is_distant { 5e6 } else { 100e6 }
     }
 }
 

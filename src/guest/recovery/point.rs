@@ -108,7 +108,7 @@ impl Protection {
                 tracee::regs(current.tid().0)?;
                 self.schedule.invest(cost);
                 // The estimate may have been too low, as if rewritten pages were unchanged.
-                self.refused_time = self.refused_time.max(2.0 * cost.time);
+                self.refused_time = self.refused_time.max(2.0 * (cost.time - cost.link));
                 self.on_error(current, &error, priority == Priority::Required)
                     .map(|()| false)
             }
@@ -219,7 +219,8 @@ impl Protection {
     ) -> Result<Pending, PointError> {
         let (changes, pending) = self.take_changes(current, mm, &image.program, replaced)?;
         let cost = self.account.budget.estimate(pending, true);
-        self.refused_time = cost.time;
+        // The link's speed may be higher by the next attempt.
+        self.refused_time = cost.time - cost.link;
         if priority == Priority::Optional && !self.schedule.is_worthwhile(self.cpu, cost) {
             return Err(PointError::TooExpensive);
         }
