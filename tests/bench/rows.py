@@ -343,28 +343,29 @@ def home_cpu_seconds():
 
 def wide(options, link, kind, servers):
     """A default pool whose tasks sleep for 10 s, under a login node's limit of 1,024 to 4,096 fds. The start lasts until
-    90% of the workers have run a task on a server. Its costs are per worker, and the steady traffic per worker and second.
+    90% of the workers have run a task, and as many must be on servers then. Its costs are per worker, and the steady traffic per worker and second.
     One server then expels its guests and another is killed, and the result must be right. Emulated: the servers declare 32 CPUs each,
     and share one real CPU."""
     workers, steady_seconds = 32 * servers, 30
-    cluster, remote = Cluster(link, servers, cpus=32), Path("remote")
-    finish(cluster.start("touch remote"))
+    cluster, pids = Cluster(link, servers, cpus=32), Path("pids")
+    finish(cluster.start("touch pids"))
 
-    def wait_for_remote_tasks(count, skipped=0):
+    def wait_for_workers(count, skipped=0):
         deadline = time.monotonic() + TIMEOUT
-        while len(set(remote.read_text().split()[skipped:])) < count:
-            assert job.poll() is None and time.monotonic() < deadline, "too few workers run on servers"
+        while len(set(pids.read_text().split()[skipped:])) < count:
+            assert job.poll() is None and time.monotonic() < deadline, "too few workers run tasks"
             time.sleep(0.5)
 
     began, cpu, sent = time.monotonic(), home_cpu_seconds(), sent_mb()
     job = cluster.start(f"prlimit --nofile=1024:4096 {options.mosrun} --workers={workers} {PYTHON} sleepers.py {kind} {workers}")
-    wait_for_remote_tasks(0.9 * workers)
+    wait_for_workers(0.9 * workers)
     row = {
         "workers": workers,
         "start, s": time.monotonic() - began,
         "home's CPU, ms": 1e3 * (home_cpu_seconds() - cpu) / workers,
         "MB sent": (sent_mb() - sent) / workers,
     }
+    assert len(cluster.remote_programs()) >= 0.9 * workers, "too few workers are on servers"
     progress("steady")
     time.sleep(steady_seconds)
     sent, received = sent_mb(), received_mb()
@@ -374,7 +375,7 @@ def wide(options, link, kind, servers):
     progress("losses")
     finish(cluster.start("mosctl expel", cluster.servers[0]))
     os.killpg(cluster.daemons[1].pid, signal.SIGKILL)
-    wait_for_remote_tasks(0.8 * workers, len(remote.read_text().split()))
+    wait_for_workers(0.8 * workers, len(pids.read_text().split()))
     Path("stop").touch()
     finish(job)
     return row

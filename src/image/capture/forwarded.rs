@@ -172,7 +172,7 @@ mod tests {
             (("/SYSV00000000 (deleted)", 0, true, 1), true),
         ];
         let mut areas = cases.map(|(mapping, _)| area(mapping));
-        mark(0, &mut areas, 0);
+        mark(0, &mut areas, 0, check::Fds::Read);
         assert_eq!(areas.map(|it| it.is_forwarded()), cases.map(|it| it.1));
     }
 }

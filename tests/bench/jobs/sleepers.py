@@ -1,7 +1,7 @@
 """Usage: sleepers.py pool|joblib WORKERS
 
 Runs tasks of ten seconds in a pool of the default size, until the file "stop" exists. Appends the worker's
-PID to the file "remote" for each task that has run on a server. Fails if a result is wrong or missing.
+PID to the file "pids" for each task. Fails if a result is wrong or missing.
 """
 
 import hashlib
@@ -17,10 +17,9 @@ def answer(number):
 
 
 def task(number):
-    node = os.open("/proc/self/whereami", os.O_CREAT)
     time.sleep(10)
     sum(range(100_000))
-    return number, answer(number), os.getpid(), node
+    return number, answer(number), os.getpid()
 
 
 def main(kind, workers):
@@ -39,13 +38,12 @@ def main(kind, workers):
         pool = multiprocessing.get_context("fork").Pool()
         results = pool.imap_unordered(task, numbers())
     done = []
-    with open("remote", "a", buffering=1) as remote:
-        for number, data, pid, node in results:
+    with open("pids", "a", buffering=1) as pids:
+        for number, data, pid in results:
             assert data == answer(number), "wrong result"
             done.append(number)
             room.release()
-            if node:
-                print(pid, file=remote)
+            print(pid, file=pids)
     assert sorted(done) == given, "missing results"
 
 
