@@ -16,6 +16,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// Home's load is measured only when a request was slow, and at most this often.
 const LOAD_INTERVAL: Duration = Duration::from_secs(1);
 const LOAD_ROUND_TRIPS: u32 = 200;
+const SHARE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How much depends on a piece of work.
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -45,6 +46,9 @@ pub struct Account {
     /// When home's load may be measured again.
     measure_home_at: Instant,
     home_delay: Duration,
+    /// When to report a transfer that is not slow, and the job's best speed in bytes per second.
+    share_speed_at: Instant,
+    best_speed: f64,
     /// Since [`Account::begin`].
     spent: Cost,
     /// All that it has sent.
@@ -62,6 +66,8 @@ impl Account {
             pause: Duration::ZERO,
             measure_home_at: Instant::now(),
             home_delay: Duration::ZERO,
+            share_speed_at: Instant::now(),
+            best_speed: 0.0,
             spent: Cost::ZERO,
             bytes: 0,
         }
@@ -123,14 +129,21 @@ impl Account {
         let mut sample = Sample::new(bytes, start.elapsed());
         sample.host_delay = Duration::from_nanos(wait_ns().saturating_sub(waited));
         self.bytes += bytes;
-        if self.measure_home_at <= start && self.budget.link().is_slow(sample) {
+        let is_suspect = self.measure_home_at <= start && self.budget.link().is_slow(sample);
+        let proven = sample.proven_speed();
+        if is_suspect || proven.is_some() && self.share_speed_at <= start {
+            let request = warden::ShareLinkSpeed((proven.unwrap_or(0.0) / 1e3) as u64);
+            self.best_speed = 1e3 * current.deputy().call_warden(request)?.unwrap_or(0) as f64;
+            self.share_speed_at = start + SHARE_INTERVAL;
+        }
+        if is_suspect {
             // A warden of an earlier release returns an error.
             let micros = current.deputy().call_warden(warden::CpuDelay)?.unwrap_or(0);
             self.home_delay = Duration::from_micros(micros);
             let interval = LOAD_INTERVAL.max(LOAD_ROUND_TRIPS * self.budget.round_trip());
             self.measure_home_at = Instant::now() + interval;
         }
-        sample.home_delay = self.home_delay;
+        (sample.home_delay, sample.best_speed) = (self.home_delay, self.best_speed);
         self.budget.on_request(sample);
         Ok(result)
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 /// A smaller request says nothing about the speed.
 const MIN_SAMPLE: u64 = 32 << 10;
+const MIN_PROOF: u64 = 256 << 10;
 /// The deputy may need several timeslices for a request, and their waits vary widely.
 const HOME_DELAYS: u32 = 6;
 /// The weight of a sample that is slower than the estimate.
@@ -25,6 +26,8 @@ pub struct Sample {
     pub host_delay: Duration,
     /// How long a process at home usually waits for one.
     pub home_delay: Duration,
+    /// The bytes per second that the job's other transfers from this node have reached.
+    pub best_speed: f64,
 }
 
 impl Sample {
@@ -34,6 +37,11 @@ impl Sample {
             elapsed,
             ..Sample::default()
         }
+    }
+
+    /// The speed that the link has at least. A short transfer may pass a rate limit as one burst.
+    pub fn proven_speed(self) -> Option<f64> {
+        (self.bytes >= MIN_PROOF).then(|| self.bytes as f64 / self.elapsed.as_secs_f64())
     }
 }
 
@@ -87,7 +95,11 @@ impl Link {
         let (bytes, elapsed) = (sample.bytes as f64, sample.elapsed.as_secs_f64());
         let transfer = (elapsed - self.round_trip()).max(elapsed / 8.0);
         let delay = (sample.host_delay + HOME_DELAYS * sample.home_delay).as_secs_f64();
-        (bytes / transfer, bytes / (transfer - delay).max(0.0))
+        let max = bytes / (transfer - delay).max(0.0);
+        (
+            (bytes / transfer).max(sample.best_speed),
+            max.max(sample.best_speed),
+        )
     }
 
     /// In seconds.
@@ -109,6 +121,17 @@ impl Link {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_slow_transfer_counts_no_less_than_the_best_of_the_job() {
+        let (mut link, best_speed) = (Link::default(), 40e6);
+        link.on_request(Sample::new(0, Duration::from_millis(1)));
+        link.on_request(Sample {
+            best_speed,
+            ..Sample::new(450_000, Duration::from_secs(1))
+        });
+        assert_eq!(link.speed(), best_speed);
+    }
 
     fn sample(elapsed: u64, host_delay: u64, home_delay: u64) -> Sample {
         Sample {

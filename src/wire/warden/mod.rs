@@ -115,6 +115,8 @@ requests! {
     "mosbudget", 0, PLAIN => TakeBudget(cost: Cost = ARG, leaves_reserve: bool = MODE) -> Cost;
     /// How many microseconds a process at home has recently waited for each timeslice.
     "moscpudelay", 0, PLAIN => CpuDelay -> u64;
+    /// Reports the kB/s that a transfer has reached, or 0. Returns the job's recent best from that node.
+    "moslinkspeed", 0, PLAIN => ShareLinkSpeed(speed: u64 = ARG) -> u64;
     /// True if further reports are wanted.
     "mosusage", 0, PLAIN => ReportUsage(usage: Usage = ARG) -> bool;
     /// The flags with which a recovery could open this file again after a close.

@@ -64,6 +64,7 @@ const GOLDEN: &[(Request, &str, u64, u64, u64, bool)] = &[
     (IsFollowed(FD, true, true), "mosfollowed", 0o101, 5, 1, true),
     (TakeBudget(Cost::new(1e-5, 2e-5), true), "mosbudget", 0o101, 0x1_0000_0002, 0, false),
     (CpuDelay, "moscpudelay", 0, 0, 0, false),
+    (ShareLinkSpeed(7), "moslinkspeed", 0, 7, 0, false),
     (ReportUsage(Usage { bytes: 1000, protected_ns: 2_000_000, cpu_ns: 3_000_000 }),
         "mosusage", 0, 0x100_0020_0003, 0, false),
     (ReopenFlags(FD), "mosreopens", 0, 5, 0, false),

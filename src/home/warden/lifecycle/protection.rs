@@ -39,6 +39,10 @@ impl Warden {
                 let now = Instant::now();
                 self.point_budget.lend(now, cost, leaves_reserve).pack()
             }
+            ShareLinkSpeed(speed) => match self.tree.get(pid).and_then(|it| it.node()) {
+                Some(node) => self.point_budget.best_speed(node, speed, Instant::now()),
+                None => 0,
+            },
             CpuDelay => {
                 let tid = process::gettid();
                 let (_, wait_ns) = procfs::schedule(tid).unwrap_or_default();

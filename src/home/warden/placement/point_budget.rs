@@ -2,6 +2,8 @@
 //!
 //! It grows with the work that a loss would destroy, so a young job can afford only cheap points.
 
+use std::collections::HashMap;
+use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use crate::image::store::journal::Cost;
@@ -25,6 +27,13 @@ const MAX_CREDIT: Cost = Cost::new(30.0, 5.0);
 const RESERVE: Cost = Cost::new(0.05, 0.03);
 /// The wait for a CPU is averaged over at least this many timeslices.
 const MIN_TIMESLICES: u64 = 16;
+/// For how long the fastest transfer from a node shows the speed of its link.
+const SPEED_LIFETIME: Duration = Duration::from_secs(60);
+
+struct Speed {
+    kilobytes_per_second: u64,
+    measured_at: Instant,
+}
 
 pub struct PointBudget {
     started_at: Instant,
@@ -36,6 +45,7 @@ pub struct PointBudget {
     /// The last result of [`PointBudget::cpu_delay`], and the counters from which it came.
     delay: Duration,
     counters: (u64, u64),
+    speeds: HashMap<Ipv4Addr, Speed>,
 }
 
 impl PointBudget {
@@ -48,6 +58,7 @@ impl PointBudget {
             earned: 0.0,
             delay: Duration::ZERO,
             counters: (0, 0),
+            speeds: HashMap::new(),
         }
     }
 
@@ -75,6 +86,27 @@ impl PointBudget {
         self.delay
     }
 
+    /// Records a transfer from `node`, and returns the best recent speed, in kB/s. Transfers that overlap
+    /// or wait for a CPU are slow, but do not use the link for any longer.
+    pub fn best_speed(&mut self, node: Ipv4Addr, kilobytes_per_second: u64, now: Instant) -> u64 {
+        self.speeds
+            .retain(|_, it| now - it.measured_at < SPEED_LIFETIME);
+        let best = self
+            .speeds
+            .get(&node)
+            .map_or(0, |it| it.kilobytes_per_second);
+        if kilobytes_per_second > best {
+            self.speeds.insert(
+                node,
+                Speed {
+                    kilobytes_per_second,
+                    measured_at: now,
+                },
+            );
+        }
+        best.max(kilobytes_per_second)
+    }
+
     /// From 0 for a young job to 1.
     fn maturity(&self, at: Instant) -> f64 {
         let age = (at - self.started_at).saturating_sub(YOUNG);
@@ -98,6 +130,16 @@ impl PointBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_link_is_as_fast_as_its_best_recent_transfer() {
+        let (now, [near, far]) = (Instant::now(), [2, 3].map(|it| Ipv4Addr::new(10, 0, 0, it)));
+        let mut budget = PointBudget::new(now);
+        assert_eq!(budget.best_speed(near, 900, now), 900);
+        assert_eq!(budget.best_speed(near, 5, now), 900);
+        assert_eq!(budget.best_speed(far, 5, now), 5);
+        assert_eq!(budget.best_speed(near, 7, now + SPEED_LIFETIME), 7);
+    }
 
     const ALL: Cost = Cost::new(1e9, 1e9);
 
