@@ -33,7 +33,9 @@ def main(kind, workers):
     if kind == "joblib":
         from joblib import Parallel, delayed
 
-        results = Parallel(-1, return_as="generator_unordered")(map(delayed(task), numbers()))
+        results = Parallel(-1, return_as="generator_unordered")(
+            map(delayed(task), numbers())
+        )
     else:
         pool = multiprocessing.get_context("fork").Pool()
         results = pool.imap_unordered(task, numbers())

@@ -23,10 +23,10 @@ for n in 0 1; do says "^mosrun: process .*/part$n\b"; done
 [ $(grep -c "Lost communication" said) = 2 ] || fail "$(cat said)"
 
 # Each process that has a standard error of its own gets the line there.
-rm -rf waiting lost part?; mkdir waiting; mkfifo errors
+mkfifo errors
 cat errors >own & reader=$!
 start -L -h perl -e '
-    open ERRORS, ">errors";
+    open ERRORS, ">errors"; mkdir "waiting";
     for $n (0..7) {
         next if fork;
         open STDERR, ">&ERRORS"; syscall 2, $path = "/proc/self/migrate", 0101, 2;
