@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use crate::image::Meta;
 use crate::image::transfer::cached_files::Candidate;
 use crate::migrate::error::ProtocolError;
+use crate::migrate::inherited::Locks;
 use crate::migrate::outgoing::Stage;
 use crate::migrate::rounds::MOST_STAGES;
 use crate::migrate::{fault, inherited};
@@ -24,6 +25,7 @@ pub(crate) enum Part {
 #[derive(Default)]
 pub(crate) struct Incoming {
     parts: usize,
+    pub(crate) locks: Locks,
 }
 
 impl Incoming {
@@ -32,7 +34,7 @@ impl Incoming {
         if self.parts > MOST_STAGES {
             return Err(ProtocolError::TooManyParts.into());
         }
-        let (image, is_last) = match inherited::receive_stage(conn)? {
+        let (image, is_last) = match inherited::receive_stage(conn, &mut self.locks)? {
             Stage::Early(image) => {
                 fault::point("target.round")?;
                 image.program.check_sketch()?;

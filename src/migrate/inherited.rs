@@ -78,11 +78,24 @@ impl ToSource {
 enum ToTarget {
     /// A compressed [`Stage`]. An image repeats the path of a library for each of its VMAs.
     Compressed(#[serde(with = "crate::wire::bytes")] Vec<u8>),
+    /// Precedes the last stage. The stopped process holds no record lock or lease.
+    Unlocked,
+}
+
+/// What is known of the record locks and leases of a stopped process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Locks {
+    #[default]
+    Unknown,
+    None,
 }
 
 impl Message for ToTarget {
     fn requires(&self) -> Option<Features> {
-        Some(Features::EXTENSIONS)
+        Some(match self {
+            ToTarget::Compressed(_) => Features::EXTENSIONS,
+            ToTarget::Unlocked => Features::KNOWN_LOCKS,
+        })
     }
 }
 
@@ -263,13 +276,31 @@ pub(super) fn send_compressed(
     send(conn, &ToTarget::Compressed(bytes))
 }
 
-/// Reads a stage, which may be compressed.
-pub(super) fn receive_stage(conn: &mut impl Read) -> io::Result<Stage> {
-    match Incoming::decode(&read_payload(conn, FRAME_LIMIT)?)? {
-        Incoming::Base(stage) => Ok(stage),
-        Incoming::Extension(ToTarget::Compressed(bytes)) => {
-            let bytes = decompress(&bytes, FRAME_LIMIT);
-            Ok(codec::decode(&bytes.ok_or(io::ErrorKind::InvalidData)?)?)
+/// Spares a target with these `features` a question for which the warden reads all of the process's fds.
+pub(crate) fn send_locks(
+    conn: &mut impl Write,
+    features: Option<Features>,
+    locks: Locks,
+) -> io::Result<()> {
+    match features.and_then(|it| it.frame(&ToTarget::Unlocked)) {
+        Some(frame) if locks == Locks::None => conn.write_all(&frame),
+        _ => Ok(()),
+    }
+}
+
+/// Reads a stage, which may be compressed, and what precedes it about `locks`.
+pub(super) fn receive_stage(conn: &mut impl Read, locks: &mut Locks) -> io::Result<Stage> {
+    loop {
+        match Incoming::decode(&read_payload(conn, FRAME_LIMIT)?)? {
+            Incoming::Base(stage) => return Ok(stage),
+            Incoming::Extension(ToTarget::Compressed(bytes)) => {
+                let bytes = decompress(&bytes, FRAME_LIMIT);
+                return Ok(codec::decode(&bytes.ok_or(io::ErrorKind::InvalidData)?)?);
+            }
+            Incoming::Extension(ToTarget::Unlocked) if *locks == Locks::None => {
+                return Err(ProtocolError::UnexpectedMessage.into());
+            }
+            Incoming::Extension(ToTarget::Unlocked) => *locks = Locks::None,
         }
     }
 }

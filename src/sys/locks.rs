@@ -59,6 +59,12 @@ pub fn locked_inodes(pid: i32) -> std::io::Result<Vec<u64>> {
 /// Whether a process certainly holds no lock or lease that it could lose by opening and closing a file.
 pub(crate) fn is_unlocked(pid: i32) -> bool {
     let tid = procfs::living(pid);
+    procfs::targets(tid).is_ok_and(|fds| !fds.is_empty() && are_unlocked(tid, &fds))
+        && procfs::living(pid) == tid
+}
+
+/// Like [`is_unlocked`], for these fds of a thread and their links.
+pub(crate) fn are_unlocked(tid: i32, fds: &[(i32, Option<String>)]) -> bool {
     let is_safe = |line: &str| one(line).is_some_and(|lock| lock.owner != Owner::Process);
     let is_unlocked = |fd| match procfs::text(tid, &format!("fdinfo/{fd}")) {
         Ok(info) => {
@@ -70,13 +76,7 @@ pub(crate) fn is_unlocked(pid: i32) -> bool {
     };
     // A pool's worker may have thousands of these, and a link is read in half the time.
     let has_no_file = |target: &str| target.starts_with("pipe:[") || target.starts_with("socket:[");
-    let Ok(fds) = procfs::targets(tid) else {
-        return false;
-    };
-    !fds.is_empty()
-        && (fds.iter())
-            .all(|(fd, target)| target.as_deref().is_some_and(has_no_file) || is_unlocked(fd))
-        && procfs::living(pid) == tid
+    (fds.iter()).all(|(fd, target)| target.as_deref().is_some_and(has_no_file) || is_unlocked(fd))
 }
 
 /// `1: POSIX  ADVISORY  WRITE 359 00:13:11691 0 EOF`

@@ -14,7 +14,9 @@ use super::errno::gone;
 pub(crate) use super::maps::parse_mapping;
 pub use super::maps::{Mapping, Maps, file_mapping, maps, swapped_shared};
 use super::turn;
-pub(crate) use descriptors::{FdsReadOnce, fd_path, fd_table_size, targets};
+pub(crate) use descriptors::{
+    FdsReadOnce, fd_path, fd_table_size, is_free_fd, targets, targets_of,
+};
 pub use descriptors::{
     Listed, blocks, descriptor, descriptors, facts, fds, how_open, listed, open_file,
     transfers_directly, writes,

@@ -189,6 +189,22 @@ fn run_balanced(memory: &str, script: &str) {
 }
 
 #[test]
+fn an_obstacle_or_a_lock_is_found_among_the_many_fds_of_a_worker() {
+    run_balanced(
+        "4000",
+        r#"
+        export MOS_LOG=info,mos::home::warden::server::requests=trace
+        job() { : >$MOS_LOG_FILE; mosrun --workers --survive $(python) $data/many_fds.py $1; }
+        askers() { grep -o 'process [0-9]* asks: IsUnlocked' $MOS_LOG_FILE | sort -u | wc -l; }
+        prints 'nodes 0 0 2 2 3 3' job plain
+        prints 0 askers
+        for case in lock lease; do prints 'nodes 0 0 2 2 3 3' job $case; prints 4 askers; done
+        prints 'nodes 0 0 0 0 0 0' job mapped
+        "#,
+    );
+}
+
+#[test]
 fn workers_are_spread_evenly_before_their_first_task() {
     for method in ["fork", "spawn", "forkserver"] {
         let want = "nodes 0 0 2 2 3 3 migrations 1 parent 0";

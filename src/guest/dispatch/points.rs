@@ -9,6 +9,7 @@ use crate::guest::{Guest, lifecycle, rollback};
 use crate::image::store::journal::Mode;
 use crate::migrate::deputy::Meanwhile;
 use crate::migrate::fault;
+use crate::migrate::inherited::Locks;
 use crate::sys::poll::Interest;
 use crate::sys::procfs;
 
@@ -19,7 +20,7 @@ const MAX_DELAY: Duration = Duration::from_millis(500);
 
 impl Guest {
     /// Call before the threads of a migrated process run.
-    pub(in crate::guest) fn protect_arrival(&mut self) -> io::Result<()> {
+    pub(in crate::guest) fn protect_arrival(&mut self, locks: Locks) -> io::Result<()> {
         let parts = Parts {
             proc_files: self.fs.procfs().capture(&self.task),
             mm: &mut self.mm,
@@ -27,7 +28,10 @@ impl Guest {
         };
         self.protection = Protection::on_arrival(&mut self.task.first(), parts)?;
         match &mut self.protection {
-            Some(protection) => protection.watch_arrival(&mut self.task.first()),
+            Some(protection) => {
+                protection.adopt_locks(locks);
+                protection.watch_arrival(&mut self.task.first())
+            }
             None => Ok(()),
         }
     }

@@ -23,6 +23,7 @@ use crate::image::transfer::{cached_files, layout};
 use crate::image::{FileArea, HomeId, Meta, Moment};
 use crate::migrate::error::ProtocolError;
 use crate::migrate::incoming::{Incoming, Part};
+use crate::migrate::inherited::Locks;
 use crate::migrate::{fault, limit_silence, target};
 use crate::sys::backing::Backing;
 use crate::sys::errno::is_gone;
@@ -46,6 +47,14 @@ pub fn become_user(uid: u32) -> io::Result<()> {
     Ok(())
 }
 
+/// A process that has been restored, but has not been handed over.
+struct Received {
+    image: Meta,
+    built: Built,
+    mail: Vec<u8>,
+    locks: Locks,
+}
+
 /// `cached_files` gets the mapped files that this node already has.
 fn receive_image(
     conn: &mut TcpStream,
@@ -55,7 +64,7 @@ fn receive_image(
     cached_files: &mut Vec<(FileArea, Backing)>,
     forked: Option<Forked>,
     replied_at: Instant,
-) -> io::Result<(Meta, Built, Vec<u8>)> {
+) -> io::Result<Received> {
     let (mut restored, mut mail) = (None, Vec::new());
     let has_siblings = forked.as_ref().is_some_and(|it| it.has_siblings);
     let mut store = forked.map(|it| it.store);
@@ -83,7 +92,12 @@ fn receive_image(
                     let emulates_clocks = !builder.has_home_clocks();
                     let built = builder
                         .finish(|clock| filter::program_for(&image, clock, emulates_clocks))?;
-                    return Ok((*image, built, mail));
+                    return Ok(Received {
+                        image: *image,
+                        built,
+                        mail,
+                        locks: incoming.locks,
+                    });
                 }
                 restored = Some((builder, image));
             }
@@ -218,7 +232,12 @@ pub fn receive_guest(arrival: Arrival, device: Option<&Device>) -> io::Result<Gu
     write_frame(&mut conn, &verdict)?;
     // mosd finds these by their fds, which must stay open until it has passed on the channels.
     let mut cached_files = Vec::new();
-    let (image, built, mail) = match receive_image(
+    let Received {
+        image,
+        built,
+        mail,
+        locks,
+    } = match receive_image(
         &mut conn,
         (offer, &node),
         device,
@@ -260,7 +279,7 @@ pub fn receive_guest(arrival: Arrival, device: Option<&Device>) -> io::Result<Gu
     let started = guest.mm.start_paging(task, conn, sender);
     started
         .and_then(|()| guest.fs.procfs().join_duplicates(&mut guest.task.first()))
-        .and_then(|()| guest.protect_arrival())
+        .and_then(|()| guest.protect_arrival(locks))
         .and_then(|()| guest.task.first().adapt_to_cpu())
         .and_then(|()| start_threads(&mut guest.task, StartAt::Snapshot))
         .inspect_err(|_| guest.cpu.report_end(&guest.task))?;

@@ -57,6 +57,7 @@ use crate::guest::shm::{Logging, Use};
 use crate::guest::task::{Current, Medium, Task, padded};
 use crate::image::format::calls::Calls;
 use crate::image::store::journal::Mode;
+use crate::migrate::inherited::Locks;
 use crate::sys::abi;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::mem::word32;
@@ -255,6 +256,13 @@ impl Protection {
             return Ok(());
         }
         rollback::cover_free_fds(current)
+    }
+
+    /// Takes what the source has found. New locks are noticed only while the process is protected.
+    pub fn adopt_locks(&mut self, locks: Locks) {
+        if locks == Locks::None && self.is_active {
+            self.is_unlocked = Some(true);
+        }
     }
 
     /// A recovery closes the new fd, which would release the process's record locks on that file.

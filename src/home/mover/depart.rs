@@ -277,11 +277,13 @@ impl<'a> Departure<'a> {
     ) -> Result<Vec<Range>, Refusal> {
         // With this many threads, deputies use the program's own memory as their buffers.
         let overwrites_memory = stopped.threads.len() as u64 > BIG_AREAS;
+        let locks = stopped.locks;
         stopped.read_memory(|image, unprotected| {
             if overwrites_memory || !unprotected.is_empty() {
                 self.memory.set_late(Late::Never);
             }
             mail::carry(self.process.job, &mut self.conn)?;
+            inherited::send_locks(&mut self.conn, self.features, locks)?;
             let (_, unsent) = self
                 .memory
                 .last(&mut self.conn, image.clone(), || client.node_lasts())?;

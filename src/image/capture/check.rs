@@ -62,6 +62,14 @@ pub(crate) fn why_not_alone(pid: i32, areas: &[Area], expected_filters: u32) -> 
         .or_else(|| shared_anonymous::open_elsewhere(pid, areas, expected_filters))
 }
 
+/// The part of [`why_not`] that depends on the process's own fds.
+pub(crate) fn why_not_by_fds(pid: i32, areas: &[Area], expected_filters: u32) -> Option<String> {
+    memory(areas)
+        .or_else(|| common(pid, areas, expected_filters))
+        .or_else(|| descriptors(pid, areas))
+        .or_else(|| shared_anonymous::open_elsewhere(pid, areas, expected_filters))
+}
+
 /// Why it cannot be saved now together with those that it shares memory with.
 pub fn why_not_together(pid: i32, areas: &[Area], expected_filters: u32) -> Option<String> {
     memory_with(areas, own_area)

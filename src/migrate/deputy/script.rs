@@ -270,6 +270,12 @@ impl Deputy {
         })
     }
 
+    /// Like [`Deputy::run`], for a deputy on this machine.
+    pub(crate) fn run_uncompressed(&mut self, script: Script) -> io::Result<Results> {
+        self.may_compress = false;
+        self.run(script, None)
+    }
+
     /// Returns the number of bytes sent and the reply, or `None` if nothing was executed. `list` is the
     /// address of the input.
     fn run_compressed(

@@ -37,11 +37,14 @@ fn read_fds(pid: i32) -> io::Result<Vec<(i32, String)>> {
 
 /// The fds of a thread, and their links. A link is missing if its fd has just been closed, or its path is too long.
 pub(crate) fn targets(tid: i32) -> io::Result<Vec<(i32, Option<String>)>> {
-    let path = format!("/proc/{tid}/fd");
-    let numbers = numbers(&path)?;
+    targets_of(tid, numbers(&format!("/proc/{tid}/fd"))?)
+}
+
+/// Like [`targets`], for some of the fds.
+pub(crate) fn targets_of(tid: i32, numbers: Vec<i32>) -> io::Result<Vec<(i32, Option<String>)>> {
     // The kernel checks each component of a path in `/proc`, which takes as long as reading the link.
     let directory = open(
-        &path,
+        format!("/proc/{tid}/fd"),
         OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
         Mode::empty(),
     )?;
@@ -71,6 +74,15 @@ impl FdsReadOnce {
         STOPPED.set(Some(Stopped { pid, fds: None }));
         FdsReadOnce(())
     }
+
+    /// Makes [`fds`] return this list. The caller must know that the other fds do not matter.
+    pub(crate) fn replace(&self, fds: Vec<(i32, String)>) {
+        STOPPED.with_borrow_mut(|stopped| {
+            if let Some(stopped) = stopped {
+                stopped.fds = Some(fds);
+            }
+        });
+    }
 }
 
 impl Drop for FdsReadOnce {
@@ -85,6 +97,11 @@ pub(crate) fn fd_table_size(pid: i32) -> io::Result<usize> {
     let size = status.lines().find_map(|it| it.strip_prefix("FDSize:"));
     size.and_then(|it| it.trim().parse().ok())
         .ok_or_else(|| bad("status"))
+}
+
+/// Whether a process certainly does not have `fd` open.
+pub(crate) fn is_free_fd(pid: i32, fd: i32) -> bool {
+    fs::read_link(fd_path(pid, fd)).is_err_and(|it| it.kind() == io::ErrorKind::NotFound)
 }
 
 /// The numbers of a process's descriptors.

@@ -1,6 +1,7 @@
 //! Stops a process at home and reads its state. Start with [`process`].
 
 pub(super) mod mail;
+mod many_fds;
 pub(super) mod obstacles;
 pub(crate) mod paused;
 pub(super) mod proc_reads;

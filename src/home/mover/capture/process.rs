@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use crate::home::bound;
 use crate::home::mover::OutJob;
+use crate::home::mover::capture::many_fds;
 use crate::home::mover::capture::paused::Paused;
 use crate::home::mover::capture::seize::{self, HeldThread};
 use crate::home::mover::capture::state::complete;
@@ -17,6 +18,7 @@ use crate::home::mover::capture::tracking;
 use crate::home::mover::capture::unprotect::Unprotected;
 use crate::home::mover::interrupted::begun::Begun;
 use crate::image::{Area, HomeId, Meta};
+use crate::migrate::inherited::Locks;
 use crate::migrate::outgoing::worthwhile;
 use crate::sys::procfs;
 use crate::sys::smaps::Noted;
@@ -176,7 +178,8 @@ impl<'a> Running<'a> {
         check: impl FnOnce(&mut Vec<Area>, &mut UnixStream) -> Result<(), Refusal>,
     ) -> Result<Stopped, Refusal> {
         let (job, since) = (self.process.job, Instant::now());
-        let _fds = procfs::FdsReadOnce::new(job.pid);
+        let fds = procfs::FdsReadOnce::new(job.pid);
+        let has_many_fds = self.resumes_as == GoesOn::Itself && many_fds::postpone(job, &fds);
         let already_stopped = Vec::from_iter(job.start.map(|_| job.pid));
         let held = seize::seize_as(
             job.pid,
@@ -189,8 +192,13 @@ impl<'a> Running<'a> {
         )?;
         let mut threads = Paused::new(job.pid, held);
         let mut areas = std::mem::take(&mut threads.areas);
+        let locks = match has_many_fds {
+            true => many_fds::examine(job, &fds, &mut threads[0].deputy, &mut areas)?,
+            false => Locks::Unknown,
+        };
         check(&mut areas, self.warden)?;
         Ok(Stopped {
+            locks,
             image: self.process.image(&mut threads, areas, self.vma_flags)?,
             threads,
             since,
@@ -204,6 +212,7 @@ pub(in crate::home) struct Stopped {
     pub image: Meta,
     pub threads: Paused,
     pub since: Instant,
+    pub locks: Locks,
 }
 
 impl Stopped {

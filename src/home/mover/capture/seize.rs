@@ -25,7 +25,7 @@ use crate::migrate::tracee;
 use crate::sys::process::random;
 use crate::sys::socket::{AbstractListener, peer_pid};
 use crate::sys::stub;
-use crate::sys::{mem, tracked};
+use crate::sys::{mem, procfs, tracked};
 use crate::syscall::{Fds, Resume};
 use crate::wire::channel::{DATA, FRAME, FRAME_SIZE, stub_of};
 use crate::wire::refusal::Refusal;
@@ -271,8 +271,24 @@ pub fn write_stub(
 /// Numbers for the channels that the process does not use, under its limit.
 pub fn free_descriptors(pid: i32, wanted: usize) -> Result<Vec<i32>, Refusal> {
     let limit = tracked::open_files_limit(pid)?.min(i32::MAX as u64) as i32;
+    if check::Fds::unless_many(pid) == check::Fds::Skipped
+        && let Some(free) = end_of_block(|fd| procfs::is_free_fd(pid, fd), limit, wanted)
+    {
+        return Ok(free);
+    }
     let used = HashSet::from_iter(tracked::descriptors(pid)?);
     highest_free(&used, limit, wanted).ok_or_else(|| MoverError::NoFreeFd.into())
+}
+
+/// The last fds of the first block in which they are all free. Finding these takes no list of the fds in use.
+fn end_of_block(is_free: impl Fn(i32) -> bool, limit: i32, wanted: usize) -> Option<Vec<i32>> {
+    const MAX_BLOCKS: usize = 64;
+    let last_in_block = |start: i32| {
+        let block = start.max(3)..limit.min(start.saturating_add(Fds::END));
+        Vec::from_iter(block.rev().take(wanted))
+    };
+    let starts = (0..limit).step_by(Fds::END as usize).take(MAX_BLOCKS);
+    (starts.map(last_in_block)).find(|it| it.len() == wanted && it.iter().all(|fd| is_free(*fd)))
 }
 
 /// The highest free fds in the first block of [`Fds::END`] numbers that has enough of them. The program
@@ -353,5 +369,13 @@ mod tests {
         assert_eq!(free(1023, 1 << 30), Some(vec![2047, 2046]));
         assert_eq!(free(2100, 2500), Some(vec![2499, 2498]));
         assert_eq!(free(1024, 1025), None);
+    }
+
+    #[test]
+    fn the_end_of_a_block_is_taken_only_if_all_of_it_is_free() {
+        let free = |used: &[i32], limit| end_of_block(|fd| !used.contains(&fd), limit, 2);
+        assert_eq!(free(&[5], 1 << 30), Some(vec![1023, 1022]));
+        assert_eq!(free(&[1022], 1500), Some(vec![1499, 1498]));
+        assert_eq!(free(&[1023], 1025), None);
     }
 }
