@@ -77,7 +77,7 @@ impl Warden {
             .iter()
             .filter(|it| is_movable(it) && it.pid() != root)
         {
-            let bytes = self.memory.used_by([process.pid()]);
+            let bytes = self.memory.used_by(&self.tree, [process.pid()]);
             if matches!(process.target(), Some(Target::Node(_))) {
                 usage.leaving += bytes;
             } else if bytes < SMALL || is_worker(process.pid()) {
@@ -90,7 +90,7 @@ impl Warden {
     /// The private memory that remote processes have at home.
     fn copies(&mut self) -> Vec<(Pid, u64)> {
         let remote = self.tree.iter().filter(|it| !it.is_home());
-        Vec::from_iter(remote.map(|it| (it.pid(), self.memory.used_by([it.pid()]))))
+        Vec::from_iter(remote.map(|it| (it.pid(), self.memory.used_by(&self.tree, [it.pid()]))))
     }
 
     /// Does not wait for the periodic measurement of a process that has just left.
@@ -176,7 +176,8 @@ impl Warden {
     /// The childless processes that may leave, with their peak sizes. The largest is first.
     fn displaceable(&mut self, which: Displace, now: Instant) -> Vec<(Pid, u64)> {
         let local = self.tree.iter().filter(|it| is_movable(it));
-        let mut sizes = Vec::from_iter(local.map(|it| (it.pid(), self.memory.used_by([it.pid()]))));
+        let mut sizes =
+            Vec::from_iter(local.map(|it| (it.pid(), self.memory.used_by(&self.tree, [it.pid()]))));
         sizes.retain_mut(|(pid, bytes)| {
             *bytes += self.below_peak(*pid);
             *bytes >= SMALL

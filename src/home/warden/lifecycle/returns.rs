@@ -183,7 +183,7 @@ impl Warden {
         let shortage = Shortage {
             needed,
             room,
-            releasable: self.memory.used_by(others) + self.journals.bytes() + before,
+            releasable: self.memory.used_by(&self.tree, others) + self.journals.bytes() + before,
             remote_time: (self.tree.iter())
                 .map(|it| Duration::from_nanos(self.cpu_times.remote_ns(it.pid())))
                 .sum(),

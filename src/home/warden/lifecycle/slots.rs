@@ -128,7 +128,7 @@ impl Warden {
             age,
             cpu_time: Duration::from_nanos(stat.utime_ns + stat.stime_ns),
             is_asleep: stat.state == b'S',
-            bytes: self.memory.used_by([pid]),
+            bytes: self.memory.used_by(&self.tree, [pid]),
         })
     }
 

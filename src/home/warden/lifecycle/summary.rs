@@ -66,7 +66,7 @@ impl Warden {
         let Some(mut summary) = self.summary.take() else {
             return;
         };
-        let bytes = self.memory.used_by(self.tree.pids()) + self.journals.bytes();
+        let bytes = self.memory.used_by(&self.tree, self.tree.pids()) + self.journals.bytes();
         summary
             .memory
             .on_home(self.home(), bytes, self.returns.has_waiting(now));

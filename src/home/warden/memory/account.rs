@@ -11,6 +11,10 @@ use crate::sys::{load, pagemap, process, procfs};
 
 /// How long an estimate of the memory that a process shares with its parent is used.
 const ESTIMATE_AGE: Duration = Duration::from_secs(5);
+/// The same for a deputy whose size has not changed, and which writes none of the program's memory.
+const DEPUTY_ESTIMATE_AGE: Duration = Duration::from_secs(120);
+/// A deputy's buffers may add this many bytes.
+const DEPUTY_SLACK: u64 = 256 << 10;
 
 /// Amounts in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -42,12 +46,28 @@ impl Room {
     }
 }
 
+/// What a process shares with its parent.
+struct Estimate {
+    shared: u64,
+    /// All of its anonymous memory, if it was a deputy.
+    deputy_size: Option<u64>,
+    at: Instant,
+}
+
+impl Estimate {
+    fn holds(&self, now: Instant, deputy_size: Option<u64>) -> bool {
+        let sizes = self.deputy_size.zip(deputy_size);
+        now < self.at + ESTIMATE_AGE
+            || sizes.is_some_and(|(then, now)| then.abs_diff(now) <= DEPUTY_SLACK)
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Account {
     /// The result of [`Account::share`], once mosd has been asked.
     share: Option<u64>,
     last_free: Option<(u64, Instant)>,
-    shared: HashMap<Pid, (u64, Instant)>,
+    shared: HashMap<Pid, Estimate>,
 }
 
 impl Account {
@@ -101,21 +121,29 @@ impl Account {
     pub fn unused_share(&mut self, tree: &Tree) -> u64 {
         match self.share() {
             u64::MAX => u64::MAX,
-            share => share.saturating_sub(self.used_by(tree.pids())),
+            share => share.saturating_sub(self.used_by(tree, tree.pids())),
         }
     }
 
     /// The anonymous memory of these processes at home, without what they share with their parents.
-    pub fn used_by(&mut self, pids: impl IntoIterator<Item = Pid>) -> u64 {
+    pub fn used_by(&mut self, tree: &Tree, pids: impl IntoIterator<Item = Pid>) -> u64 {
         let now = Instant::now();
-        self.shared.retain(|_, (_, at)| now < *at + ESTIMATE_AGE);
+        self.shared
+            .retain(|_, it| now < it.at + DEPUTY_ESTIMATE_AGE);
         let used = |pid: Pid| {
             let all = procfs::own_bytes(pid.0).unwrap_or(0);
-            let (shared, _) = self
-                .shared
-                .entry(pid)
-                .or_insert_with(|| (shared_bytes(pid, all), now));
-            all.saturating_sub(*shared)
+            let deputy_size = tree.is(pid, |it| !it.is_home()).then_some(all);
+            let known = self.shared.remove(&pid);
+            let estimate = known
+                .filter(|it| it.holds(now, deputy_size))
+                .unwrap_or_else(|| Estimate {
+                    shared: shared_bytes(pid, all),
+                    deputy_size,
+                    at: now,
+                });
+            let used = all.saturating_sub(estimate.shared);
+            self.shared.insert(pid, estimate);
+            used
         };
         pids.into_iter().map(used).sum()
     }
