@@ -12,6 +12,7 @@ mod fs;
 mod ipc;
 mod lifecycle;
 mod link;
+mod listed;
 mod losses;
 mod memory;
 mod migration;
@@ -46,6 +47,7 @@ pub struct Warden {
     followers: fs::followers::Followers,
     software: fs::software::SoftwareService,
     polling: polling::Polling,
+    listed: listed::Listed,
     pools: pools::Pools,
     home_copies: mm::HomeCopies,
     memory: memory::Account,

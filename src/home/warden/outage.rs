@@ -198,6 +198,8 @@ impl Channel {
 
 pub(super) fn channels(pid: Pid) -> io::Result<impl Iterator<Item = Channel>> {
     let bases = match stubs::deputy(pid.0)? {
+        // A pool may have a thousand such deputies, and their memory maps are long.
+        Some(first) if !stubs::has_others(pid.0, first)? => vec![first],
         Some(first) => stubs::all(first, &areas::areas(pid.0)?).collect(),
         None => Vec::new(),
     };

@@ -130,6 +130,13 @@ pub fn all(first: u64, areas: &[Area]) -> impl Iterator<Item = u64> {
     [first].into_iter().chain(others)
 }
 
+/// Whether [`all`] may give more stubs than the first.
+pub(crate) fn has_others(pid: i32, first: u64) -> io::Result<bool> {
+    let second = first + THREADS;
+    let areas = areas::anonymous_at(pid, &[second])?;
+    Ok(areas.iter().any(|it| (it.start..it.end).contains(&second)))
+}
+
 /// Whether a process is in its stub.
 pub fn in_stub(pid: i32) -> bool {
     let inside = |sp: u64| {

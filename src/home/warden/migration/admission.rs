@@ -135,17 +135,20 @@ pub fn route(process: &Process, to: Target, home: Ipv4Addr) -> Option<Route> {
 /// Why a process cannot migrate, if it is traced or is a tracer.
 pub fn ptrace_obstacle(process: &Process, movers: &Movers) -> Option<String> {
     match movers.foreign_tracer(process.pid()) {
-        None => tracing(process),
+        None => tracing(process, |_| true),
         Some(tracer) => Some(format!("it is being traced by process {tracer}")),
     }
 }
 
 /// A tracer stays at home, because each ptrace(2) would bring it back. Only its children are
 /// checked, unless it has already returned for ptrace(2).
-fn tracing(process: &Process) -> Option<String> {
+fn tracing(process: &Process, is_examined: impl Fn(Pid) -> bool) -> Option<String> {
     let attaches = process.returns().is_some_and(|last| last.why == TRACES);
     let threads = procfs::threads(process.pid().0).ok()?;
-    let traced = |other: &i32| procfs::status(*other).is_ok_and(|it| threads.contains(&it.tracer));
+    let traced = |other: &i32| {
+        is_examined(Pid(*other))
+            && procfs::status(*other).is_ok_and(|it| threads.contains(&it.tracer))
+    };
     let among = |others: io::Result<Vec<i32>>| others.ok()?.into_iter().find(traced);
     let found = among(procfs::children(process.pid().0))
         .or_else(|| attaches.then(procfs::processes).and_then(among))?;
@@ -179,7 +182,8 @@ pub fn obstacle(tree: &Tree, movers: &Movers, pid: Pid) -> Option<String> {
             .or_else(|| {
                 check::apparent_with(pid.0, &areas, tree.job().filters, tree.fds_to_check(pid))
             })
-            .or_else(|| tracing(process))
+            // A pool's parent may have a thousand remote children. A request to migrate it examines those too.
+            .or_else(|| tracing(process, |other| !tree.is(other, |it| !it.is_home())))
             // Only a mover can detect these.
             .or_else(|| last.filter(|why| attributes::keeps_home(why))),
         Err(_) if !process::sees_others() => {

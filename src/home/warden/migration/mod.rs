@@ -327,7 +327,7 @@ impl Movers {
     }
 
     /// Describes the progress of a long migration.
-    fn progress(&self, pid: Pid) -> Option<String> {
+    pub fn progress(&self, pid: Pid) -> Option<String> {
         const MIN_BYTES: u64 = 10_000_000;
         let mut all = self.running.values();
         let mover = all.find(|mover| mover.pid == pid && mover.succeeded.is_none())?;

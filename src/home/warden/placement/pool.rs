@@ -32,6 +32,10 @@ impl PoolWorkers {
         self.workers.contains_key(&pid)
     }
 
+    pub fn is_waiting(&self, pid: Pid) -> bool {
+        self.workers.get(&pid).is_some_and(|it| !it.is_released)
+    }
+
     pub fn add(&mut self, pid: Pid, parent: Pid, query: u64, now: Instant) {
         self.workers.insert(
             pid,

@@ -109,11 +109,16 @@ impl Survivors {
         let is_exposed = self.mode(process).is_some()
             && !process.is_home()
             && Protection::of(process.pid().0)?.has_ended();
+        is_exposed.then(|| self.describe_exposed(process))?
+    }
+
+    /// Like [`Survivors::describe`], for a remote process that is known to be unprotected.
+    pub fn describe_exposed(&self, process: &Process) -> Option<String> {
         let why = self
             .processes
             .get(&process.pid())
             .and_then(|it| it.why.as_ref());
-        is_exposed.then(|| {
+        self.mode(process).map(|_| {
             why.map_or("unprotected".to_owned(), |why| {
                 format!("unprotected: {why}")
             })

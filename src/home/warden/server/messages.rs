@@ -9,13 +9,14 @@ use crate::home::mover::Job;
 use crate::home::warden::Warden;
 use crate::home::warden::lifecycle::Reporter;
 use crate::home::warden::link::{HostId, nodes};
+use crate::home::warden::listed::Facts;
 use crate::home::warden::migration::admission;
 use crate::home::warden::summary::Shortage;
 use crate::home::warden::tree::{Process, Request, is_stopped, lineage, next_scan};
 use crate::image::capture::copies;
 use crate::migrate::fault;
 use crate::sys::ids::{Fd, Pid};
-use crate::sys::{procfs, tracked, unix};
+use crate::sys::{procfs, tracked};
 use crate::wire::control::{FromMosd, Frozen, Place, ProcInfo, Target, ToMosd, Weighed};
 use crate::wire::ctl::{FromHost, ToHost};
 use crate::wire::ctl_ext::{FromHostExt, OUT_OF_MEMORY};
@@ -129,17 +130,20 @@ impl Warden {
         }
         let mut pids = only.map_or_else(|| self.tree.pids(), |pid| vec![pid]);
         pids.sort_unstable();
-        for &pid in &pids {
+        self.listed.forget_exited(&self.tree);
+        let mut listed = Vec::new();
+        for pid in pids {
             self.tree.update(pid, Process::refresh_frozen);
-            if self.polling.has_run(pid, tracked::cpu_ns(pid)) {
+            let clock = tracked::cpu_ns(pid);
+            if self.polling.has_run(pid, clock) {
                 self.on_activity(pid);
             }
+            if let Some(process) = self.tree.get(pid).filter(|it| !it.is_native()) {
+                let facts = self.listed.facts(process, clock);
+                listed.push(self.status(process, facts));
+            }
         }
-        let listed = pids.into_iter().filter_map(|pid| self.tree.get(pid));
         listed
-            .filter(|it| !it.is_native())
-            .map(|it| self.status(it))
-            .collect()
     }
 
     /// The stop of an idle process may not have been noticed yet.
@@ -371,12 +375,18 @@ impl Warden {
         }
     }
 
+    /// A new worker was examined as it began to wait, and hundreds may wait at once.
+    fn obstacle_to_list(&self, pid: Pid) -> Option<String> {
+        let is_waiting = self.pool_workers.is_waiting(pid) && self.movers.progress(pid).is_none();
+        (!is_waiting).then(|| admission::obstacle(&self.tree, &self.movers, pid))?
+    }
+
     /// Describes a process for mosps.
-    fn status(&self, process: &Process) -> ProcInfo {
+    fn status(&self, process: &Process, facts: Facts) -> ProcInfo {
         let (pid, settings) = (process.pid(), process.settings());
         ProcInfo {
             pid: pid.0,
-            uid: procfs::status(pid.0).map_or_else(|_| unix::euid(), |status| status.uid),
+            uid: facts.uid,
             place: match (process.node(), process.request()) {
                 (None, Some(request)) if request.start.is_some() => Place::Starting,
                 (None, Some(_)) => Place::Leaving,
@@ -395,15 +405,14 @@ impl Warden {
                 .and(self.outages.describe(pid).or(self.probes.describe(pid)))
                 .or_else(|| self.recoveries.describe(pid))
                 .or_else(|| self.returns.describe(pid, Instant::now()))
-                .or_else(|| admission::obstacle(&self.tree, &self.movers, pid)),
+                .or_else(|| self.obstacle_to_list(pid)),
             locked: settings.locked,
             cpu_away_ns: self.cpu_times.remote_ns(pid),
             returns: process.returns().cloned(),
             expected: self.placement.sampler().and_then(|it| it.prediction(pid)),
             unsaved: self.checkpoints.failure(pid).or_else(|| {
-                self.survivors
-                    .describe(process)
-                    .filter(|_| !self.is_replaceable(pid))
+                let is_exposed = facts.is_unprotected && !self.is_replaceable(pid);
+                is_exposed.then(|| self.survivors.describe_exposed(process))?
             }),
         }
     }

@@ -128,6 +128,7 @@ impl Warden {
             portable: job.portable,
         };
         let mut warden = Warden {
+            listed: Default::default(),
             listener,
             mosd,
             wakeups: Wakeups {
