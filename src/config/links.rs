@@ -1,7 +1,7 @@
 //! `links`: the nodes that cannot be reached at their addresses, and how to reach them instead.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
@@ -50,6 +50,11 @@ pub(crate) fn proxy_file(paths: &Paths, proxy: Ipv4Addr) -> PathBuf {
 
 pub(crate) fn is_proxy(address: Ipv4Addr) -> bool {
     (FIRST_PROXY..FIRST_PROXY + PROXIES).contains(&address.into())
+}
+
+/// Whether a connection goes through a link process.
+pub(crate) fn is_relayed(stream: &TcpStream) -> bool {
+    matches!(stream.peer_addr(), Ok(SocketAddr::V4(peer)) if is_proxy(*peer.ip()))
 }
 
 /// The node at the other end of a connection whose peer has `address`.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use crate::config::links;
 use crate::image::format::ranges::{self, Range};
 use crate::image::format::vma_flags::Mark;
 use crate::image::transfer::cached_files::Candidate;
@@ -248,6 +249,12 @@ impl Outgoing {
         let accepted = offered.complete(conn, &mut self.copier)?;
         self.sent.bytes += accepted.bytes_sent;
         self.shares = accepted.shares;
+        // The workers of a pool share the link, but each is sent before it could measure that. On a
+        // relayed link, compression also saves much of the CPU time that it takes.
+        if self.shares && links::is_relayed(conn) {
+            self.copier.assume_slow_link();
+            self.copier.set_compressor(self.compressor);
+        }
         self.set_fetches(accepted.takes.files);
         self.set_late(late.only_if(accepted.takes.late));
         Ok(())

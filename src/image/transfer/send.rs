@@ -109,8 +109,9 @@ impl<'a, W: Write> Sender<'a, W> {
     pub(crate) fn range(&mut self, start: u64, end: u64, source: Provenance) -> io::Result<()> {
         let mut addr = start;
         while addr < end {
-            // What a distant link carries is learnt from large ones.
-            let first = self.batches < FIRST_BATCHES && self.squeeze.is_none();
+            // What a distant link carries is learnt from large ones. Most forked workers are too small for that.
+            let is_worker = self.inherited.is_some() && self.bytes < BUFFERED;
+            let first = self.batches < FIRST_BATCHES && (self.squeeze.is_none() || is_worker);
             let most = match source == Provenance::File || first {
                 true => SMALL_BATCH,
                 false => BATCH_BYTES,
