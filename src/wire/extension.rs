@@ -50,6 +50,8 @@ impl Features {
     pub(crate) const HIGH_CHANNELS: Features = Features(1 << 44);
     /// The host accepts word that an arriving process holds no locks.
     pub(crate) const KNOWN_LOCKS: Features = Features(1 << 45);
+    /// The warden and its movers read differences of lines in a journal.
+    pub(crate) const JOURNAL_DIFFERENCES: Features = Features(1 << 46);
     /// The warden accepts the peak resident size of a guest.
     pub(crate) const PEAKS: Features = Features(1 << 47);
     /// The warden accepts what a guest is blocked in, with the reply to a probe.
@@ -69,6 +71,7 @@ impl Features {
             | Self::SIZES.0
             | Self::HIGH_CHANNELS.0
             | Self::KNOWN_LOCKS.0
+            | Self::JOURNAL_DIFFERENCES.0
             | Self::PEAKS.0
             | Self::BLOCKS.0
             | Self::LEASE_EXPIRY.0

@@ -280,6 +280,10 @@ impl Control {
         Compressor::for_peer(self.warden.features)
     }
 
+    pub(crate) fn home_reads_differences(&self) -> bool {
+        (self.warden.features).contains(Features::JOURNAL_DIFFERENCES)
+    }
+
     pub fn has_warden(&self) -> bool {
         self.warden.is_connected()
     }

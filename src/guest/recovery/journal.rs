@@ -136,6 +136,7 @@ impl Log {
             self.restart(current)?;
         }
         self.writer.compressor = current.control().home_compressor();
+        self.writer.writes_differences = current.control().home_reads_differences();
         self.choose_compression(account);
         Ok(())
     }

@@ -8,9 +8,10 @@
 //! ```
 //!
 //! If bit 0 of a page's address is set, the record applies to a page of zeros, and otherwise to the
-//! page's previous contents. The [`Point`] itself is stored as pages at an impossible address, so that
-//! only its changes are sent too. Movers up to f1c443a3 know only page records. Those up to
-//! 38ef7f4f take a skip record for an extent that no point needs.
+//! page's previous contents. If bit 3 is set, its lines are the exclusive OR of the old and the new
+//! ones, which compresses far better if few words have changed. The [`Point`] itself is stored as pages
+//! at an impossible address, so that only its changes are sent too. Movers up to f1c443a3 know only
+//! page records. Those up to 38ef7f4f take a skip record for an extent that no point needs.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -32,10 +33,13 @@ pub(super) const HEADER: usize = 16;
 const FROM_ZEROS: u64 = 1;
 const BLOCK: u64 = 2;
 const EXTENT: u64 = 4;
+const DIFFERENCE: u64 = 8;
 const SKIP: u64 = 1 << 61 | EXTENT;
 const POINT_ADDRESS: u64 = 1 << 62;
 /// How many pages a writer keeps in order to find their changed lines.
 const MAX_COPIES: usize = 8192;
+/// While it has fewer pages than this, it copies each at once, and otherwise only those that come twice.
+const FEW_PAGES: usize = 512;
 /// A block ends with the record that reaches this size. A reader inflates all of it for one page.
 const BLOCK_LEN: usize = 96 << 10;
 const MIN_BLOCK_LEN: usize = 4 << 10;
@@ -62,6 +66,8 @@ pub(crate) struct Writer {
     blocks_to_skip: u32,
     pub compresses: bool,
     pub compressor: Compressor,
+    /// The reader knows records with [`DIFFERENCE`].
+    pub writes_differences: bool,
     /// The records that have yet to be appended.
     pub output: Vec<u8>,
 }
@@ -77,11 +83,12 @@ impl Writer {
             blocks_to_skip: 0,
             compresses: false,
             compressor: Compressor::default(),
+            writes_differences: false,
             output: Vec::new(),
         })
     }
 
-    /// Records whole pages, as far as they have changed. Only those that come twice are copied.
+    /// Records whole pages, as far as they have changed.
     pub fn add_pages(&mut self, start: u64, contents: &[u8]) {
         for (address, page) in (start..).step_by(PAGE).zip(contents.chunks(PAGE)) {
             self.add_page(address, page);
@@ -95,7 +102,10 @@ impl Writer {
         let previous = match self.pages.get_mut(&address) {
             Some(Known::Copy(copy)) => {
                 if **copy != *page {
-                    encode(address, copy, page, &mut self.block);
+                    let is_difference =
+                        self.compresses && self.writes_differences && is_similar(&**copy, page);
+                    let flag = if is_difference { DIFFERENCE } else { 0 };
+                    encode(address | flag, copy, page, &mut self.block);
                     copy.copy_from_slice(page);
                 }
                 return;
@@ -107,7 +117,8 @@ impl Writer {
         if previous != Some(digest) {
             encode_whole(address, page, &mut self.block);
         }
-        let known = if previous.is_some() && self.copies < MAX_COPIES {
+        let is_worth_copy = previous.is_some() || self.pages.len() < FEW_PAGES;
+        let known = if is_worth_copy && self.copies < MAX_COPIES {
             self.copies += 1;
             Known::Copy(page.into())
         } else {
@@ -192,21 +203,47 @@ pub(super) fn encode_whole(address: u64, page: &[u8], output: &mut Vec<u8>) {
     encode(address | FROM_ZEROS, &[0; PAGE], page, output);
 }
 
+/// Whether at most half of the words in the changed lines have changed. The difference of unrelated
+/// contents would compress worse than the new ones.
+fn is_similar(old: &[u8], new: &[u8]) -> bool {
+    const WORD: usize = 8;
+    let (mut words, mut changed) = (0, 0);
+    for (old, new) in old.chunks(LINE).zip(new.chunks(LINE)) {
+        if old != new {
+            let pairs = old.chunks_exact(WORD).zip(new.chunks_exact(WORD));
+            changed += pairs.filter(|(old, new)| old != new).count();
+            words += LINE / WORD;
+        }
+    }
+    2 * changed <= words
+}
+
 fn encode(address: u64, old: &[u8], new: &[u8], output: &mut Vec<u8>) {
     let (start, mut lines) = (output.len(), 0u64);
     output.extend_from_slice(&[0; HEADER]);
     for (index, (old, new)) in old.chunks(LINE).zip(new.chunks(LINE)).enumerate() {
         if old != new {
             lines |= 1 << index;
-            output.extend_from_slice(new);
+            match address & DIFFERENCE {
+                0 => output.extend_from_slice(new),
+                _ => output.extend(old.iter().zip(new).map(|(old, new)| old ^ new)),
+            }
         }
     }
     output[start..start + HEADER].copy_from_slice(&header(address, lines));
 }
 
-fn apply(page: &mut Page, mut mask: u64, lines: &[u8]) {
+/// `flags` are the low bits of a record's address.
+fn apply(page: &mut Page, flags: u64, mut mask: u64, lines: &[u8]) {
     for line in lines.chunks(LINE) {
-        page[mask.trailing_zeros() as usize * LINE..][..LINE].copy_from_slice(line);
+        let old = &mut page[mask.trailing_zeros() as usize * LINE..][..LINE];
+        match flags & DIFFERENCE {
+            0 => old.copy_from_slice(line),
+            _ => old
+                .iter_mut()
+                .zip(line)
+                .for_each(|(old, bits)| *old ^= bits),
+        }
         mask &= mask - 1;
     }
 }
@@ -336,14 +373,15 @@ impl Reader {
 
     /// `data` has the contents of `lines`.
     fn add_page(&mut self, address: u64, lines: Lines, data: &[u8]) -> io::Result<()> {
-        if address & FROM_ZEROS != 0 {
-            let source = Source::Record(lines);
-            self.index.insert(address & !FROM_ZEROS, source);
+        let flags = address & (FROM_ZEROS | DIFFERENCE);
+        let address = address & !flags;
+        if flags & FROM_ZEROS != 0 {
+            self.index.insert(address, Source::Record(lines));
         } else if let Some(Source::Contents(page)) = self.index.get_mut(&address) {
-            apply(page, lines.mask, data);
+            apply(page, flags, lines.mask, data);
         } else {
             let mut page = Box::new(self.page(address)?);
-            apply(&mut page, lines.mask, data);
+            apply(&mut page, flags, lines.mask, data);
             self.index.insert(address, Source::Contents(page));
         }
         Ok(())
@@ -379,7 +417,7 @@ impl Reader {
             })??,
         }
         let mut page = [0; PAGE];
-        apply(&mut page, lines.mask, data);
+        apply(&mut page, FROM_ZEROS, lines.mask, data);
         Ok(page)
     }
 
@@ -450,10 +488,30 @@ mod tests {
                 *byte ^= 0x20;
             }
             writer.compresses = round % 3 != 1;
+            writer.writes_differences = round != 3;
             writer.compressor = [Compressor::Deflate, Compressor::Zstd][round % 2];
             writer.add_pages(START + (round * PAGE) as u64, &memory[round * PAGE..]);
             writer.end_block();
         }
+        assert_pages(&writer.output, &memory);
+    }
+
+    #[test]
+    fn a_changed_byte_in_each_line_takes_little_space_from_the_second_version_on() {
+        let (mut writer, mut memory) = (Writer::new().unwrap(), vec![0; 20 * PAGE]);
+        crate::sys::process::random(&mut memory[..256]).unwrap();
+        for at in 256..memory.len() {
+            memory[at] = crc32fast::hash(&memory[at - 256..at]) as u8;
+        }
+        writer.writes_differences = true;
+        writer.add_pages(START, &memory);
+        writer.end_block();
+        let first = writer.output.len();
+        memory.iter_mut().step_by(LINE).for_each(|it| *it ^= 1);
+        writer.compresses = true;
+        writer.add_pages(START, &memory);
+        writer.end_block();
+        assert!(writer.output.len() - first < memory.len() / 20);
         assert_pages(&writer.output, &memory);
     }
 
