@@ -27,12 +27,19 @@ const MAX_CREDIT: Cost = Cost::new(30.0, 5.0);
 const RESERVE: Cost = Cost::new(0.05, 0.03);
 /// The wait for a CPU is averaged over at least this many timeslices.
 const MIN_TIMESLICES: u64 = 16;
-/// For how long the fastest transfer from a node shows the speed of its link.
-const SPEED_LIFETIME: Duration = Duration::from_secs(60);
+/// The fastest transfer from a node shows the speed of its link, but counts half as much after this time.
+const SPEED_HALF_LIFE: Duration = Duration::from_secs(60);
 
 struct Speed {
     kilobytes_per_second: u64,
     measured_at: Instant,
+}
+
+impl Speed {
+    fn at(&self, now: Instant) -> u64 {
+        let half_lives = (now - self.measured_at).div_duration_f64(SPEED_HALF_LIFE);
+        (self.kilobytes_per_second as f64 / half_lives.exp2()) as u64
+    }
 }
 
 pub struct PointBudget {
@@ -89,12 +96,8 @@ impl PointBudget {
     /// Records a transfer from `node`, and returns the best recent speed, in kB/s. Transfers that overlap
     /// or wait for a CPU are slow, but do not use the link for any longer.
     pub fn best_speed(&mut self, node: Ipv4Addr, kilobytes_per_second: u64, now: Instant) -> u64 {
-        self.speeds
-            .retain(|_, it| now - it.measured_at < SPEED_LIFETIME);
-        let best = self
-            .speeds
-            .get(&node)
-            .map_or(0, |it| it.kilobytes_per_second);
+        self.speeds.retain(|_, it| it.at(now) > 0);
+        let best = self.speeds.get(&node).map_or(0, |it| it.at(now));
         if kilobytes_per_second > best {
             self.speeds.insert(
                 node,
@@ -138,7 +141,8 @@ mod tests {
         assert_eq!(budget.best_speed(near, 900, now), 900);
         assert_eq!(budget.best_speed(near, 5, now), 900);
         assert_eq!(budget.best_speed(far, 5, now), 5);
-        assert_eq!(budget.best_speed(near, 7, now + SPEED_LIFETIME), 7);
+        assert_eq!(budget.best_speed(near, 7, now + SPEED_HALF_LIFE), 450);
+        assert_eq!(budget.best_speed(near, 7, now + 8 * SPEED_HALF_LIFE), 7);
     }
 
     const ALL: Cost = Cost::new(1e9, 1e9);
