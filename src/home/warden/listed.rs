@@ -1,5 +1,5 @@
-//! What a list of processes shows of each deputy. The manager of `mos up` asks for that list every
-//! second, but a deputy's user and protection change only when it runs.
+//! What a list of processes shows of each deputy. The manager of `mos up` asks for that list all the
+//! time, but a deputy's user and protection change only when it runs.
 
 use std::collections::HashMap;
 

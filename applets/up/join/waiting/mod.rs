@@ -36,6 +36,9 @@ use space::Space;
 use turns::{Guest, Turns, Verdict};
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// A list costs the wardens time for each process, so a long one is rarer unless a process waits.
+const INTERVAL_PER_PROCESS: Duration = Duration::from_millis(6);
+const MAX_INTERVAL: Duration = Duration::from_secs(10);
 /// The nodes' reports need this long to show new guests.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
 /// The same until they, and the policy's demand, can be relied on.
@@ -173,7 +176,7 @@ impl Waiting {
                 .map(|it| self.decide(&it, input))
                 .unwrap_or_default();
             let pause = if orders.is_empty() {
-                INTERVAL
+                self.interval()
             } else {
                 REPORT_DELAY
             };
@@ -182,6 +185,13 @@ impl Waiting {
                 return;
             }
             thread::park_timeout(pause);
+        }
+    }
+
+    fn interval(&self) -> Duration {
+        match self.demand.frozen {
+            0 => (INTERVAL_PER_PROCESS * self.processes.len() as u32).clamp(INTERVAL, MAX_INTERVAL),
+            _ => INTERVAL,
         }
     }
 
