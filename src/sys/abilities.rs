@@ -9,6 +9,7 @@ use super::lent;
 use super::limits;
 use super::mem;
 use super::missing::Device;
+use super::namespace;
 use super::pagemap;
 use super::probe;
 use super::process;
@@ -109,6 +110,15 @@ pub fn all() -> Vec<Ability> {
             [
                 "unless mosd runs as root, guests are confined by seccomp only, and their monotonic clock is slow to read",
                 "enable them with sysctl (user.max_user_namespaces, kernel.unprivileged_userns_clone, kernel.apparmor_restrict_unprivileged_userns); in a container, permit unshare",
+            ],
+        ),
+        has(
+            "capabilities, if run as root",
+            !namespace::is_limited_root(),
+            Presence::Lacking,
+            [
+                "guests that root sends, or those of root's own cluster, run as root without capabilities instead of as another user",
+                "in a container, add CAP_SYS_PTRACE, and keep CAP_SETUID, CAP_SETGID and CAP_KILL",
             ],
         ),
         has(

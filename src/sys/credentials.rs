@@ -2,6 +2,8 @@
 
 use std::io;
 
+use rustix::thread::CapabilitySet;
+
 use super::procfs;
 
 pub struct Credentials {
@@ -34,6 +36,15 @@ impl Credentials {
         const CAP_SYS_ADMIN: u32 = 21;
         const CAP_CHECKPOINT_RESTORE: u32 = 40;
         self.effective & (1 << CAP_SYS_ADMIN | 1 << CAP_CHECKPOINT_RESTORE) != 0
+    }
+
+    /// Whether it can give a child another user and group, and still trace and kill that child.
+    pub(crate) fn may_supervise_other_users(&self) -> bool {
+        let needed = CapabilitySet::KILL
+            | CapabilitySet::SETGID
+            | CapabilitySet::SETUID
+            | CapabilitySet::SYS_PTRACE;
+        CapabilitySet::from_bits_retain(self.effective).contains(needed)
     }
 
     pub fn has_groups_of(&self, other: &Credentials) -> bool {

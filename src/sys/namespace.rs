@@ -173,6 +173,12 @@ pub fn is_root() -> bool {
     effective_uid() == 0
 }
 
+/// Whether this is root without the capabilities to run a guest as another user, as in a container.
+pub(crate) fn is_limited_root() -> bool {
+    let own = || super::credentials::Credentials::of(super::process::pid());
+    is_root() && own().is_ok_and(|it| !it.may_supervise_other_users())
+}
+
 /// Forks a sibling: a child of this process's parent. It runs `child` and ends with its result. For processes with one thread.
 pub fn fork_sibling(child: impl FnOnce() -> i32) -> io::Result<i32> {
     let flags = libc::CLONE_PARENT | libc::SIGCHLD;

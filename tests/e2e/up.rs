@@ -17,3 +17,13 @@ fn machines_join_and_leave_by_themselves() {
     ];
     expect("join", &lines);
 }
+
+#[test]
+fn root_joins_with_the_default_capabilities_of_a_container() {
+    if crate::support::require::root() {
+        expect(
+            "container",
+            &["the check names the capability", "a guest runs"],
+        );
+    }
+}

@@ -76,6 +76,7 @@ fn attempt(
         } else {
             meta.seat.home.gid
         },
+        changes_user: namespace::is_root() && !namespace::is_limited_root(),
         name: &meta.program.comm,
         stack: meta.program.stack_limit.0,
         offsets,
@@ -121,6 +122,8 @@ impl Empty {
 struct Plan<'a> {
     uid: u32,
     gid: u32,
+    /// Otherwise the guest keeps the host's user, which is root only for a sender that is trusted with root.
+    changes_user: bool,
     name: &'a str,
     /// Wanted soft limit of the stack.
     stack: u64,
@@ -187,7 +190,7 @@ fn help(
     serves: UnixStream,
 ) -> io::Result<()> {
     if plan.own_users {
-        if namespace::is_root() {
+        if plan.changes_user {
             process::set_user(plan.uid, plan.gid)?;
         }
         process::set_dumpable(true)?;
@@ -260,7 +263,7 @@ fn become_empty(plan: &Plan<'_>, pipe: &PipeWriter) -> io::Result<()> {
     process::setsid()?;
     process::reset_signals()?;
     close_all_but(plan.kept.iter().copied().chain([pipe.as_raw_fd()]))?;
-    if !plan.own_users && namespace::is_root() {
+    if !plan.own_users && plan.changes_user {
         process::set_user(plan.uid, plan.gid)?;
     }
     limits::set_own(limits::RLIMIT_CORE, (0, 0))?;
