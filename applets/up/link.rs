@@ -132,9 +132,13 @@ impl Link {
             true => ssh::PROMPT_TIMEOUT,
             false => timeout::scaled(TIMEOUT),
         });
-        let session =
-            ssh::start_within(command, host, &arguments(scope), &mut progress(host), limit)
-                .map_err(|error| explain(&error.to_string(), &stderr))?;
+        let login =
+            || ssh::start_within(command, host, &arguments(scope), &mut progress(host), limit);
+        let session = match interactive {
+            true => ssh::messages::show_during(&stderr, login),
+            false => login(),
+        };
+        let session = session.map_err(|error| explain(&error.to_string(), &stderr))?;
         let mut link = Link::new(session, stderr)?;
         link.shared = shared;
         Ok(link)

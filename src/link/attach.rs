@@ -73,7 +73,12 @@ pub(crate) fn over_ssh(
         true => ssh::PROMPT_TIMEOUT,
         false => LOGIN_TIMEOUT,
     });
-    let started = ssh::start_command(ssh, host, command, timeout).map_err(|error| {
+    let login = || ssh::start_command(ssh, host, command, timeout);
+    let started = match may_prompt {
+        true => ssh::messages::show_during(&stderr, login),
+        false => login(),
+    };
+    let started = started.map_err(|error| {
         let mut text = Vec::new();
         let _ = stderr.rewind().and_then(|()| stderr.read_to_end(&mut text));
         let text = String::from_utf8_lossy(&text);

@@ -6,6 +6,7 @@
 //! prefix, so that the output of shell startup files can be skipped.
 
 mod build_id;
+pub(crate) mod messages;
 pub(crate) mod sharing;
 pub(crate) mod timed;
 

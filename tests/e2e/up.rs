@@ -27,3 +27,8 @@ fn root_joins_with_the_default_capabilities_of_a_container() {
         );
     }
 }
+
+#[test]
+fn the_instructions_for_a_login_are_shown() {
+    expect("banner", &["with a host", "with --via"]);
+}

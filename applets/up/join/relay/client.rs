@@ -64,7 +64,8 @@ impl Login {
         spawn::with_blocked(&mut ssh, &job::KEYBOARD_SIGNALS);
         spawn::dies_with_us(&mut ssh, unix::SIGTERM);
         let (args, limit) = (["up", ARGUMENT].map(OsStr::new), Some(ssh::PROMPT_TIMEOUT));
-        let started = ssh::start_within(ssh, host, &args, &mut link::progress(host), limit);
+        let login = || ssh::start_within(ssh, host, &args, &mut link::progress(host), limit);
+        let started = ssh::messages::show_during(&stderr, login);
         announce("");
         Ok(Login {
             host: host.into(),
