@@ -243,19 +243,15 @@ fn of_all(status: &Status, own: &Report, clusters: &Clusters) -> io::Result<Vec<
         .filter(|node| node.address != status.me.address);
     let others: Vec<&NodeInfo> = others.collect();
     let (next, found) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
-    std::thread::scope(|scope| {
-        for _ in 0..AT_ONCE.min(others.len()) {
-            scope.spawn(|| {
-                loop {
-                    let at = next.fetch_add(1, Ordering::Relaxed);
-                    let Some(node) = others.get(at) else { return };
-                    announce(&format!("checking node {} of {}", at + 1, others.len()));
-                    let of_node = of_node(node, own, clusters);
-                    if let Ok(mut found) = found.lock() {
-                        found.push((at, of_node));
-                    }
-                }
-            });
+    crate::sys::spawn::on_threads(AT_ONCE.min(others.len()), || {
+        loop {
+            let at = next.fetch_add(1, Ordering::Relaxed);
+            let Some(node) = others.get(at) else { return };
+            announce(&format!("checking node {} of {}", at + 1, others.len()));
+            let of_node = of_node(node, own, clusters);
+            if let Ok(mut found) = found.lock() {
+                found.push((at, of_node));
+            }
         }
     });
     announce("");

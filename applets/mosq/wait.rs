@@ -38,7 +38,8 @@ pub fn wait(id: Option<JobId>) -> io::Result<usize> {
     let reply = std::thread::scope(|threads| {
         let (_running, done) = mpsc::channel();
         if io::stderr().is_terminal() {
-            threads.spawn(move || show_progress(scope, &done));
+            let show = move || show_progress(scope, &done);
+            let _ = std::thread::Builder::new().spawn_scoped(threads, show);
         }
         Session::open()?.ask(&Request::Wait { id, enclosing }, || ())
     })?;

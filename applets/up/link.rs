@@ -271,7 +271,8 @@ pub fn waiting_for(host: &str, what: &str) {
 pub fn report_delay<T>(report: &(dyn Fn() + Sync), work: impl FnOnce() -> T) -> T {
     std::thread::scope(|scope| {
         let (_working, finished) = mpsc::channel::<()>();
-        scope.spawn(move || {
+        // At a limit on processes, the work matters more than the report.
+        let _ = std::thread::Builder::new().spawn_scoped(scope, move || {
             if finished.recv_timeout(NOTICEABLE) == Err(RecvTimeoutError::Timeout) {
                 report();
             }
@@ -298,14 +299,10 @@ fn on_threads(label: &str, count: usize, work: &(dyn Fn(usize) + Sync)) {
     let (next, done) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let show = |done| announce(&format!("{label}: {done} of {count} done"));
     show(0);
-    std::thread::scope(|scope| {
-        for _ in 0..PARALLEL.min(count) {
-            scope.spawn(|| {
-                while let Some(at) = Some(next.fetch_add(1, Relaxed)).filter(|at| *at < count) {
-                    work(at);
-                    show(done.fetch_add(1, Relaxed) + 1);
-                }
-            });
+    spawn::on_threads(PARALLEL.min(count), || {
+        while let Some(at) = Some(next.fetch_add(1, Relaxed)).filter(|at| *at < count) {
+            work(at);
+            show(done.fetch_add(1, Relaxed) + 1);
         }
     });
     announce("");

@@ -14,6 +14,7 @@ mod interface;
 mod job;
 mod job_options;
 mod join;
+mod limits;
 mod link;
 mod login;
 mod ports;
@@ -269,7 +270,8 @@ pub fn run_up(args: &[OsString]) -> i32 {
         return rejoin::run(address).unwrap_or_else(|error| fail("mos up", error));
     }
     if matches!(args, [_, only] if only == join::relay::ARGUMENT) {
-        return join::relay::daemon::run().map_or_else(|error| fail("mos up", error), |()| 0);
+        let served = limits::check_processes().and_then(|()| join::relay::daemon::run());
+        return served.map_or_else(|error| fail("mos up", error), |()| 0);
     }
     let ambiguous = host_after_options(args);
     let command = match ambiguous {
@@ -358,6 +360,7 @@ fn run(
         .unwrap_or_default()
         .cloned()
         .collect();
+    limits::warn(&name, matches.try_contains_id("home").unwrap_or(false));
     if let Some(status) = join::run(&matches) {
         return status;
     }

@@ -101,8 +101,9 @@ fn recall<'a>(
         }
         link.ask(&Request::Recall)
     };
+    let recall = || step("bringing processes home", hosts, &|(_, link)| ask(link));
     std::thread::scope(|scope| {
-        let hosts = scope.spawn(|| step("bringing processes home", hosts, &|(_, link)| ask(link)));
+        let hosts = std::thread::Builder::new().spawn_scoped(scope, recall)?;
         if let Some(local) = local {
             warn(&local.facts.hostname, &ask(local)?);
         }

@@ -4,8 +4,9 @@ use std::io::{self, Write};
 
 use crate::applets::cluster;
 use crate::config::Paths;
-use crate::sys::limits::{self, RLIMIT_NOFILE, RLIMIT_NPROC};
-use crate::sys::{process, room};
+use crate::sys::limits::{self, RLIMIT_NOFILE};
+use crate::sys::process_limit::ProcessLimit;
+use crate::sys::room;
 use crate::wire::client::Client;
 use crate::wire::units::bytes;
 
@@ -20,6 +21,8 @@ const RESERVED_FDS: u64 = 64;
 const PROCESSES_PER_WORKER: u64 = 2;
 /// For the user's shell, the processes and threads of mos, and movers.
 const RESERVED_PROCESSES: u64 = 64;
+/// Of those, the ones that a job adds: its warden and other helpers, and the threads of a pool's parent.
+const JOB_PROCESSES: u64 = 16;
 /// The deputy of a minimal Python worker, its page tables, and its connections.
 const BYTES_PER_WORKER: u64 = 3 << 20;
 /// A pool of this size needs no more than any other job.
@@ -28,7 +31,7 @@ const SMALL_POOL: u64 = 8;
 /// What home allows a job. `u64::MAX` stands for no limit, or an unknown one.
 struct Capacity {
     hard_fd_limit: u64,
-    process_limit: u64,
+    process_limit: Option<ProcessLimit>,
     free_bytes: u64,
 }
 
@@ -41,17 +44,17 @@ struct Bound {
 
 impl Capacity {
     fn tightest_bound(&self) -> Bound {
-        let (fds, processes) = (self.hard_fd_limit, self.process_limit);
+        let fds = self.hard_fd_limit;
         let of_fds = Bound {
             workers: (fds.saturating_sub(RESERVED_FDS)).saturating_mul(WORKERS_PER_1000_FDS) / 1000,
             resource: format!("the hard limit of {fds} open files (ulimit -Hn)"),
             remedy: "raise that limit",
         };
-        let of_processes = Bound {
-            workers: processes.saturating_sub(RESERVED_PROCESSES) / PROCESSES_PER_WORKER,
-            resource: format!("the limit of {processes} processes (ulimit -u)"),
+        let of_processes = self.process_limit.map(|limit| Bound {
+            workers: limit.max.saturating_sub(RESERVED_PROCESSES) / PROCESSES_PER_WORKER,
+            resource: limit.to_string(),
             remedy: "raise that limit",
-        };
+        });
         let of_memory = Bound {
             workers: self.free_bytes / BYTES_PER_WORKER,
             resource: format!(
@@ -61,7 +64,7 @@ impl Capacity {
             remedy: "give it more memory",
         };
         let tighter = |a, b| std::cmp::min_by_key(a, b, |it: &Bound| it.workers);
-        tighter(tighter(of_fds, of_processes), of_memory)
+        tighter(of_processes.into_iter().fold(of_fds, tighter), of_memory)
     }
 
     fn warning(&self, workers: u64) -> Option<String> {
@@ -90,21 +93,31 @@ pub(super) fn raise_fd_limit(workers: u32) {
 
 /// The job starts in any case, because its program may never have that many processes.
 pub(super) fn warn_unless_fitting(workers: u32) {
-    if u64::from(workers) <= SMALL_POOL {
-        return;
+    let workers = u64::from(workers);
+    if let Some(warning) = width_warning(workers).or_else(|| process_warning(workers)) {
+        let _ = writeln!(io::stderr(), "mosrun: warning: {warning}");
+    }
+}
+
+/// The user's other processes count too. The program would report only `EAGAIN`.
+fn process_warning(workers: u64) -> Option<String> {
+    let needed = JOB_PROCESSES + workers * PROCESSES_PER_WORKER;
+    let shortage = ProcessLimit::below(needed)?.shortage();
+    Some(format!(
+        "{shortage}, but {workers} workers may need {needed}"
+    ))
+}
+
+fn width_warning(workers: u64) -> Option<String> {
+    if workers <= SMALL_POOL {
+        return None;
     }
     let capacity = Capacity {
         hard_fd_limit: limits::own(RLIMIT_NOFILE).map_or(u64::MAX, |(_, hard)| hard),
-        process_limit: match limits::own(RLIMIT_NPROC) {
-            // The kernel does not apply this limit to root.
-            Ok((soft, _)) if process::uid() != 0 => soft,
-            _ => u64::MAX,
-        },
+        process_limit: ProcessLimit::lowest(),
         free_bytes: room::available().unwrap_or(u64::MAX).min(unused_share()),
     };
-    if let Some(warning) = capacity.warning(workers.into()) {
-        let _ = writeln!(io::stderr(), "mosrun: warning: {warning}");
-    }
+    capacity.warning(workers)
 }
 
 /// The free bytes of this node according to mosd, which knows a Slurm allocation that no cgroup enforces.
@@ -122,7 +135,7 @@ mod tests {
     fn the_warning_names_the_tightest_limit_and_a_count_that_fits() {
         let login_node = || Capacity {
             hard_fd_limit: 4096,
-            process_limit: 4096,
+            process_limit: Some(ProcessLimit::example(4096)),
             free_bytes: 16 << 30,
         };
         assert_eq!(login_node().warning(1024), None);
@@ -138,7 +151,11 @@ mod tests {
             assert_eq!(capacity.warning(fitting), None);
         };
         check(|it| it.hard_fd_limit = 1024, "ulimit -Hn", 288);
-        check(|it| it.process_limit = 512, "ulimit -u", 224);
+        check(
+            |it| it.process_limit = Some(ProcessLimit::example(512)),
+            "ulimit -u",
+            224,
+        );
         check(|it| it.free_bytes = 1500 << 20, "memory", 500);
     }
 }

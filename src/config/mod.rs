@@ -2,6 +2,7 @@
 
 mod agreement;
 mod batch;
+pub(crate) mod cpu_limit;
 pub(crate) mod down_nodes;
 pub mod freeze;
 pub(crate) mod gpus;

@@ -19,7 +19,7 @@ use crate::home::program::{WORKERS, of_32_bits};
 use crate::home::{bound, filter, interception, mark, summary};
 use crate::sys::abi::EHOSTDOWN;
 use crate::sys::launch::{self as start, interface_open, interface_tell, name_checkpoints};
-use crate::sys::{abilities, lent, numbers, process, procfs, seccomp, socket, unix};
+use crate::sys::{abilities, lent, numbers, process, process_limit, procfs, seccomp, socket, unix};
 use crate::wire::again::{self, with_mosd};
 use crate::wire::client::Client;
 use crate::wire::control::{FromMosd, Starter, ToMosd};
@@ -151,7 +151,7 @@ pub fn exec(mut options: Options) -> (i32, String) {
             std::mem::forget(connection);
             become_program(&options)
         }
-        Err(error) => (127, error.to_string()),
+        Err(error) => (127, process_limit::explain(error)),
     }
 }
 
@@ -162,7 +162,7 @@ pub fn exec(mut options: Options) -> (i32, String) {
 ///
 /// In words, as those of [`exec`].
 pub fn enter(options: &Options) -> io::Result<()> {
-    prepare(options).map(drop)
+    (prepare(options).map(drop)).map_err(|it| io::Error::new(it.kind(), process_limit::explain(it)))
 }
 
 /// The same for one that is to become another program, or to make others, by a checkpoint: orders wait until the connection that this gives has

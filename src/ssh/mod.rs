@@ -18,9 +18,9 @@ use std::os::unix::fs::MetadataExt;
 use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use crate::sys::spawn;
 use crate::sys::terminal::printable;
 use crate::sys::unix::SignalMask;
+use crate::sys::{process_limit, spawn};
 
 pub use build_id::{build_id, build_id_of};
 use timed::Pipe;
@@ -170,9 +170,11 @@ fn run(
     ssh.args(["--", host, LOGIN_COMMAND]);
     let mut session = Session::spawn(&mut ssh).map_err(|error| {
         let program = ssh.get_program().display();
-        io::Error::other(format!(
-            "cannot run {program}: {error}; install the OpenSSH client"
-        ))
+        let failure = format!("cannot run {program}: {error}");
+        io::Error::other(match error.kind() {
+            io::ErrorKind::WouldBlock => process_limit::explain(failure),
+            _ => format!("{failure}; install the OpenSSH client"),
+        })
     })?;
     match bootstrap(&mut session, script, progress, timeout) {
         Ok(copied) => Ok(Session { copied, ..session }),

@@ -68,6 +68,7 @@ pub mod poll;
 pub mod probe;
 pub mod process;
 pub(crate) mod process_fd;
+pub(crate) mod process_limit;
 pub mod procfs;
 pub mod ptrace;
 pub mod pty;

@@ -147,12 +147,14 @@ impl Pagemap {
         let looks = thread::scope(|scope| {
             let look = |from: u64| {
                 let to = end.min(from + share);
-                scope.spawn(move || self.written_and_present_in(from, to))
+                let scan = move || self.written_and_present_in(from, to);
+                // At a limit on processes, this thread does the work.
+                (thread::Builder::new().spawn_scoped(scope, scan)).map_err(|_| scan())
             };
             let looks: Vec<_> = (start..end).step_by(share as usize).map(look).collect();
             looks
                 .into_iter()
-                .map(ScopedJoinHandle::join)
+                .map(|look| look.map_or_else(Ok, ScopedJoinHandle::join))
                 .collect::<Vec<_>>()
         });
         let (mut written, mut present) = (Vec::new(), Vec::new());

@@ -158,3 +158,13 @@ pub fn detached(applet: &str, args: &[&str], fds: Vec<OwnedFd>) -> io::Result<()
     with_signal_mask(&mut command, SignalMask::empty());
     command.spawn()?.wait().map(drop)
 }
+
+/// Runs `work` on up to `count` threads at once, or on the calling thread if none can be created.
+pub(crate) fn on_threads(count: usize, work: impl Fn() + Sync) {
+    std::thread::scope(|scope| {
+        let start = |_| std::thread::Builder::new().spawn_scoped(scope, &work).ok();
+        if (0..count).map_while(start).count() == 0 {
+            work();
+        }
+    });
+}

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::control::Outcome;
 use super::ctl::{FromHost, ToHost};
 use super::extension::{Features, Message};
+use crate::config::cpu_limit::CpuLimit;
 use crate::sys::run_times::RunTimes;
 use crate::sys::tcp_counters::TcpCounters;
 
@@ -37,6 +38,8 @@ pub(crate) enum FromHostExt {
     PeakMemory(u64),
     /// A further reply to [`ToHostExt::Probe`], if the guest is blocked: in a sleep, or else for home.
     Blocked { is_sleeping: bool },
+    /// Follows a report of CPU time: the limit of the allocation in which the guest runs.
+    CpuLimit(CpuLimit),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,6 +111,7 @@ impl Message for FromHostExt {
             FromHostExt::Reads(_) => Features::READS,
             FromHostExt::PeakMemory(_) => Features::PEAKS,
             FromHostExt::Blocked { .. } => Features::BLOCKS,
+            FromHostExt::CpuLimit(_) => Features::CPU_LIMITS,
             FromHostExt::Hold => Features::HOLDS,
             FromHostExt::Traffic(_) => Features::TRAFFIC,
             FromHostExt::LeasesExpired => Features::LEASE_EXPIRY,

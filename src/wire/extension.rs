@@ -56,6 +56,8 @@ impl Features {
     pub(crate) const READS: Features = Features(1 << 53);
     /// The host replays the task log of a recovered process.
     pub(crate) const TASK_LOGS: Features = Features(1 << 57);
+    /// The warden accepts the CPU time limit of a node.
+    pub(crate) const CPU_LIMITS: Features = Features(1 << 59);
 
     /// What this build announces.
     pub(crate) const SUPPORTED: Features = Features(
@@ -75,6 +77,7 @@ impl Features {
             | Self::SOFTWARE_RENEWALS.0
             | Self::READS.0
             | Self::TASK_LOGS.0
+            | Self::CPU_LIMITS.0
             | Self::TRAFFIC.0
             | Self::LOSS_CAUSES.0,
     );

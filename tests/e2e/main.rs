@@ -57,6 +57,7 @@ mod pool_queues;
 mod prefetch;
 mod private;
 mod private_mounts;
+mod process_limit;
 mod protection;
 mod queue_safety;
 mod queues;

@@ -19,6 +19,15 @@ fn machines_join_and_leave_by_themselves() {
 }
 
 #[test]
+fn a_login_nodes_cpu_time_limit_applies_to_the_login_node() {
+    let lines = [
+        "an inherited limit counts only the time at home",
+        "the job's own limit counts all",
+    ];
+    expect("cpu_limits", &lines);
+}
+
+#[test]
 fn root_joins_with_the_default_capabilities_of_a_container() {
     if crate::support::require::root() {
         expect(

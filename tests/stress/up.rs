@@ -238,6 +238,30 @@ fn a_job_outlives_the_nodes_that_join() {
 }
 
 #[test]
+fn cpu_time_limits_are_enforced_and_named() {
+    let lines = [
+        "an inherited limit counts only the time at home",
+        "the job's own limit counts all",
+        "a node's limit counts all",
+        "a process at home is warned",
+        "other limits are named",
+    ];
+    expect_long("cpu_limits", &[("ALL_LIMITS", "1")], &lines);
+}
+
+#[test]
+fn a_limit_on_processes_is_named_and_causes_no_hang() {
+    let lines = [
+        "mos up",
+        "mos up with a host",
+        "mos up --via",
+        "a node",
+        "a limit that is reached later",
+    ];
+    expect_long("process_limits", &[], &lines);
+}
+
+#[test]
 fn home_keeps_nothing_of_the_nodes_that_have_left() {
     expect_long("lifetimes", &[], &["measured mos-link mos-warden mosd"]);
 }

@@ -18,13 +18,14 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::PathBuf;
 
-use crate::config::{Paths, read_text};
+use crate::config::cpu_limit::CpuLimit;
+use crate::config::{Paths, joining, read_text};
 use crate::sys::abilities::{self, Presence};
-use crate::sys::{ktls, process, unix};
+use crate::sys::{ktls, process, process_limit, unix};
 use crate::wire::frame::{read_frame, to_frame};
 
 use super::protocol::{Facts, LIMIT, Reply, Request, Resources, Response};
-use super::{Scope, roster, verify};
+use super::{Scope, limits, roster, verify};
 use crate::applets::common::named;
 use daemon::Daemon;
 use drain::Drain;
@@ -62,10 +63,10 @@ pub fn serve(scope: Scope, is_home: bool) -> io::Result<()> {
     };
     let opened = paths.and_then(|paths| Agent::open(scope, paths));
     let greeting = opened.as_ref().map(|(_, facts)| facts);
-    send(&greeting.map_err(ToString::to_string))?;
+    send(&greeting.map_err(process_limit::explain))?;
     let (mut agent, _) = opened?;
     while let Ok(request) = read_frame(&mut io::stdin(), LIMIT) {
-        let reply: Reply = agent.handle(request).map_err(|error| error.to_string());
+        let reply: Reply = agent.handle(request).map_err(process_limit::explain);
         if send(&Response::Done(reply)).is_err() {
             break;
         }
@@ -147,7 +148,12 @@ impl Agent {
             Request::AdoptBinary => self.garbage = cached_binary()?,
             Request::Recall | Request::Remove if !self.claimed => {}
             _ if !self.claimed => return Err(io::Error::other("mos up has not set up this node")),
-            Request::Create(files) => settings::create(self.scope, paths, manifest, files)?,
+            Request::Create(files) => {
+                settings::create(self.scope, paths, manifest, files)?;
+                if joining::planned_cpus(paths).is_some() {
+                    CpuLimit::own().save_for_login_node(paths)?;
+                }
+            }
             Request::Update(files) => settings::update(paths, manifest, &files)?,
             Request::SetPort(port) => daemon.set_port(port)?,
             Request::Start if daemon.is_current()? => {
@@ -210,6 +216,9 @@ impl Agent {
                 "{}: {}: {}; {}",
                 missing.name, missing.found, missing.without, missing.how
             )));
+        }
+        if !self.claimed {
+            limits::check_processes()?;
         }
         settings::check(&self.paths, self.claimed)
     }

@@ -191,6 +191,7 @@ impl Home {
     /// Installs node 1 through its agent, and starts the threads.
     pub fn start(mut agent: Link, login: Option<Login>, options: Options) -> io::Result<Home> {
         agent.ask(&Request::Check)?;
+        crate::applets::up::limits::watch_processes()?;
         let ((events, received), (notify, started)) = (mpsc::channel(), mpsc::channel());
         let access = match login {
             Some(login) => login.start(&agent, &options, events.clone())?,

@@ -14,9 +14,11 @@ mod query;
 mod system_time;
 
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
+use crate::config::cpu_limit::CpuLimit;
+use crate::config::{Paths, joining};
 use crate::guest::cputime::cache::TimeCache;
 use crate::guest::cputime::children::{ChildTimes, Used};
 use crate::guest::cputime::peak::Peak;
@@ -33,6 +35,13 @@ use crate::wire::system_time::{Account, UNREPORTED};
 use crate::wire::warden;
 
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The limit of a node that has joined its cluster. It replaces that of the login node.
+static ALLOCATION_LIMIT: LazyLock<Option<CpuLimit>> = LazyLock::new(|| {
+    let is_allocation = || joining::planned_cpus(&Paths::from_env()).is_some();
+    Some(CpuLimit::own()).filter(|it| *it != CpuLimit::NONE && is_allocation())
+});
+
 /// Exiting takes about this long, which does not justify connecting to the warden.
 const NEGLIGIBLE_NS: u64 = 1_000_000;
 /// The resolution of a thread's system time.
@@ -170,6 +179,9 @@ impl CpuAccount {
         if ns > self.reported_ns {
             self.reported_ns = ns;
             task.control().send(&FromHost::Cpu { pid, ns });
+            if let Some(limit) = *ALLOCATION_LIMIT {
+                task.control().try_send(&FromHostExt::CpuLimit(limit));
+            }
             self.peak.report(task);
         }
     }

@@ -28,6 +28,7 @@ use crate::sys::backing::Backing;
 use crate::sys::errno::is_gone;
 use crate::sys::ids::Pid;
 use crate::sys::missing::Device;
+use crate::sys::process_limit::{self, ProcessLimit};
 use crate::sys::unix::{SIGCHLD, SignalFd};
 use crate::sys::{holes, namespace, process};
 use crate::wire::client::{Client, Welcome};
@@ -180,6 +181,10 @@ impl Arrival {
         if let Some(why) = cpu_mismatch(&node.cpu, node.address, (&offer.needs, offer.begins)) {
             return refuse(&mut conn, why);
         }
+        // After the handover, a host that lacks a thread could only end its guest.
+        if let Some(limit) = ProcessLimit::reached() {
+            return refuse(&mut conn, format!("on that node, {}", limit.shortage()));
+        }
         Ok(Arrival {
             conn,
             offer,
@@ -231,7 +236,7 @@ pub fn receive_guest(arrival: Arrival, device: Option<&Device>) -> io::Result<Gu
         Err(error) => {
             let why = match is_gone(&error) {
                 true => "it was killed, possibly for lack of memory".to_owned(),
-                false => error.to_string(),
+                false => process_limit::explain(&error),
             };
             let why = format!("cannot restore the process on the target node: {why}");
             write_frame(&mut conn, &BuildResult::Failed(why))?;

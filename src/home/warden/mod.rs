@@ -21,6 +21,7 @@ mod placement;
 mod polling;
 mod pools;
 mod server;
+mod site_limits;
 mod summary;
 mod tree;
 mod unresponsive;
@@ -55,6 +56,7 @@ pub struct Warden {
     tree: tree::Tree,
     movers: migration::Movers,
     cpu_times: cputime::CpuTimes,
+    site_limits: site_limits::SiteLimits,
     leases: mm::FileLeases,
     readers: mm::ExternalReaders,
     mailboxes: ipc::Mailboxes,

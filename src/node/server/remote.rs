@@ -17,6 +17,7 @@ use crate::node::net::{Dialed, Opener, Progress, Requester, blocking};
 use crate::node::policy::ReportRequest;
 use crate::node::routing::{self, launch};
 use crate::sys::ids::Pid;
+use crate::sys::process_limit;
 use crate::wire::auth::{Caller, Service};
 use crate::wire::frame;
 use crate::wire::node::{Opening, Verdict};
@@ -133,7 +134,14 @@ impl Server {
                     log::info!("user {uid}: process {pid} of {home} was refused: {why}");
                     return send_verdict(stream, Some(why));
                 }
-                let host = launch::host(blocking(stream)?, &opening, uid)?;
+                let connection = blocking(stream)?;
+                let host = match launch::host(connection.try_clone()?, &opening, uid) {
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                        let why = format!("on that node, {}", process_limit::exhausted());
+                        return send_verdict(TcpStream::from_std(connection.into()), Some(why));
+                    }
+                    started => started?,
+                };
                 self.policy.on_host_started(host, home);
                 self.events.on_host_started(&self.cluster, host, offer);
                 self.cluster

@@ -6,6 +6,7 @@
 mod cpu;
 mod memory;
 mod mounts;
+mod pids;
 
 use std::fs;
 use std::path::PathBuf;

@@ -91,6 +91,9 @@ impl Login {
             token: unix::random_u64(),
         };
         let ready = self.ask(&setup).map_err(|why| at(&self.host, why))?;
+        if let Some(warning) = &ready.warning {
+            eprintln!("mos up: warning: {}", at(&self.host, warning));
+        }
         let file = JoinFile {
             addresses: Vec::new(),
             port: ready.port,

@@ -98,6 +98,7 @@ fn serve(setup: Setup, mut session: &UnixStream) -> io::Result<()> {
     let [program, quoted_root] = [&program, root].map(|it| quoted(&it.into()));
     let ready = Ready {
         port,
+        warning: crate::applets::up::limits::relay_warning(),
         join_command,
         root: root.into(),
         carrier_command: format!("{program} mosd --root {quoted_root} --stdio"),

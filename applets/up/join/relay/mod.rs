@@ -44,6 +44,8 @@ struct Setup {
 #[derive(Serialize, Deserialize)]
 struct Ready {
     port: u16,
+    /// About a limit of the login node.
+    warning: Option<String>,
     join_command: String,
     /// Of the link process's files.
     root: PathBuf,

@@ -132,7 +132,8 @@ pub(crate) fn apart_from<T: Send>(
 ) -> io::Result<T> {
     let tracer = |tid: &i32| procfs::status(*tid).map_or(0, |status| status.tracer);
     std::thread::scope(|scope| {
-        let worker = scope.spawn(|| (process::gettid(), work()));
+        let worker =
+            std::thread::Builder::new().spawn_scoped(scope, || (process::gettid(), work()))?;
         let (id, done) = worker.join().map_err(|_| MoverError::Resume)?;
         // The kernel says that a thread has ended before it has let go of what that traces.
         let tids = tids();

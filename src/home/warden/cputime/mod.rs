@@ -16,12 +16,12 @@ use std::time::Duration;
 
 pub use self::query::{HeldCall, HostQuery, Query};
 pub use self::trace::{TraceStage, TracedCall};
+use crate::config::cpu_limit::CpuLimit;
 use crate::home::warden::cputime::ledger::Ledger;
 use crate::home::warden::link::Notifications;
 use crate::home::warden::migration::Movers;
 use crate::home::warden::tree::Tree;
 use crate::sys::ids::Pid;
-use crate::sys::limits::{self, RLIMIT_CPU};
 use crate::sys::poll::Exits;
 use crate::sys::seccomp::Response;
 use crate::sys::{process, procfs};
@@ -85,6 +85,16 @@ impl CpuTimes {
     /// Call after the time of the same report. The sizes are in KiB.
     pub(crate) fn record_peaks(&mut self, pid: Pid, own: u64, children: u64) {
         self.ledger.record_peaks(pid, own, children);
+    }
+
+    /// The signal that is due after `used_s`: `SIGXCPU` each second past the soft limit, `SIGKILL` at the hard one.
+    pub(crate) fn limit_signal(&mut self, pid: Pid, used_s: u64, limit: CpuLimit) -> Option<i32> {
+        if used_s >= limit.hard {
+            return Some(process::SIGKILL);
+        }
+        let is_due =
+            used_s >= limit.soft && self.limit_signalled.insert(pid, used_s) < Some(used_s);
+        is_due.then_some(process::SIGXCPU)
     }
 
     /// The account stays until the process has been reaped.
@@ -226,26 +236,5 @@ impl Accounting<'_> {
                 self.restart_waits(parent);
             }
         }
-    }
-
-    /// Enforces `RLIMIT_CPU`: `SIGXCPU` each second past the soft limit, `SIGKILL` at the hard one.
-    pub fn enforce_limit(&mut self, pid: Pid, remote_ns: u64) {
-        let Ok((soft, hard)) = limits::of(pid.0, RLIMIT_CPU) else {
-            return;
-        };
-        if soft.min(hard) == u64::MAX || !self.tree.contains(pid) {
-            return;
-        }
-        let local_ns = procfs::stat(pid.0).map_or(0, |stat| stat.utime_ns + stat.stime_ns);
-        let used = Duration::from_nanos(local_ns + remote_ns).as_secs();
-        let last = self.times.limit_signalled.entry(pid).or_default();
-        let signal = match used {
-            _ if used >= hard => process::SIGKILL,
-            _ if used >= soft && used > *last => process::SIGXCPU,
-            _ => return,
-        };
-        *last = used;
-        // It may just have exited.
-        let _ = process::kill(pid.0, signal);
     }
 }

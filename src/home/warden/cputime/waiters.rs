@@ -88,8 +88,10 @@ fn may_wait(tid: Pid) -> bool {
 
 /// Traces from a new thread, whose exit also releases a tracee that does not stop.
 fn wake(tid: Pid, calls: &Notifications) -> io::Result<()> {
-    std::thread::scope(|scope| scope.spawn(|| repeat_wait(tid, calls)).join())
-        .unwrap_or_else(|_| Err(io::Error::other("cannot wake the process")))
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, || repeat_wait(tid, calls))?;
+        (thread.join()).unwrap_or_else(|_| Err(io::Error::other("cannot wake the process")))
+    })
 }
 
 /// A stop restarts the wait, or whichever syscall the thread has entered since.

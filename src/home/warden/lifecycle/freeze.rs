@@ -47,7 +47,10 @@ impl Warden {
         let is_evicted = offer.demand.urgency == Urgency::Evicted;
         match self.movers.spawn_freeze(id, &job, is_evicted, connection) {
             Ok(()) => self.summarize(|it| it.traffic.watch(id, pid, copy)),
-            Err(error) => self.on_guest_frozen(pid, &cannot_spawn(&error), is_evicted),
+            Err(error) => {
+                self.on_spawn_error(pid, &error);
+                self.on_guest_frozen(pid, &cannot_spawn(&error), is_evicted);
+            }
         }
     }
 

@@ -215,7 +215,9 @@ impl Warden {
             && stubs::serving(pid.0).is_ok_and(|base| base.is_some())
         {
             let (id, any_thread) = (self.next_id(), Pid(procfs::living(pid.0)));
-            self.movers.interrupt(id, None, pid, any_thread);
+            if !self.movers.interrupt(id, None, pid, any_thread) {
+                self.name_process_limit(pid);
+            }
         }
     }
 

@@ -8,6 +8,7 @@
 mod checkpoint;
 mod checks;
 mod freeze;
+mod limits;
 mod location;
 mod loss;
 mod memory;

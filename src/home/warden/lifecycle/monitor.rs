@@ -30,6 +30,7 @@ impl Warden {
     ) {
         if let Outcome::Stayed(refusal) = &outcome {
             self.learn_cpu_needs(pid, &refusal.why);
+            self.on_migration_failed(pid, refusal);
         }
         // A process with a mailbox can move to and from a host on its home node.
         if from != to {

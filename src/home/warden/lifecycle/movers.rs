@@ -47,7 +47,8 @@ impl Warden {
             Job::SaveTree(..) => self.tree.job().root,
             _ => pid,
         };
-        exit_trap::yield_to(traced, || self.movers.spawn(id, pid, job, fd))?;
+        exit_trap::yield_to(traced, || self.movers.spawn(id, pid, job, fd))
+            .inspect_err(|error| self.on_spawn_error(pid, error))?;
         self.summarize(|it| it.traffic.watch(id, pid, copy));
         Ok(id)
     }
@@ -108,12 +109,6 @@ impl Warden {
         let spawned =
             parked.and_then(|file| self.spawn_mover(pid, &Job::Out(job), file.map(OwnedFd::from)));
         if let Err(error) = spawned {
-            if error.kind() == io::ErrorKind::WouldBlock {
-                self.report_limit(
-                    pid,
-                    "the limit on processes (ulimit -u, pids.max) is reached",
-                );
-            }
             self.fail_departure(pid, cannot_spawn(&error));
         }
     }

@@ -129,7 +129,10 @@ impl Warden {
         let id = MoverId(self.next_id());
         match exit_trap::yield_to(pid, || self.movers.spawn_recovery(id, &job)) {
             Ok(()) => self.summarize(|it| it.traffic.watch(id, pid, None)),
-            Err(error) => log::warn!("cannot recover process {pid} yet: {error}"),
+            Err(error) => {
+                self.on_spawn_error(pid, &error);
+                log::warn!("cannot recover process {pid} yet: {error}");
+            }
         }
     }
 

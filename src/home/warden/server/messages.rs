@@ -242,6 +242,11 @@ impl Warden {
                         self.cpu_times.record_peaks(host.pid(), kb, 0);
                     }
                 }
+                Incoming::Extension(FromHostExt::CpuLimit(limit)) => {
+                    if let Some(host) = self.hosts.get(host) {
+                        self.enforce_node_cpu_limit(host.pid(), limit);
+                    }
+                }
                 Incoming::Extension(FromHostExt::LeasesExpired) => self.on_leases_expired(host),
                 Incoming::Extension(FromHostExt::CheckCopies(guard)) => {
                     self.check_copies(host, guard);
@@ -283,6 +288,7 @@ impl Warden {
                 cpu_ns, threads, ..
             } => {
                 self.record_cpu_time(pid, cpu_ns, Reporter::Host(host));
+                self.name_node_cpu_limit(pid);
                 self.on_host_left(host, pid, threads);
             }
             FromHost::Interrupt { .. } => {
@@ -292,6 +298,7 @@ impl Warden {
                     && !is_stopped(pid)
                     && fault::point(fault::INTERRUPT_POINT).is_ok();
                 if !allowed || !self.movers.interrupt(id, waiter, pid, pid) {
+                    self.name_process_limit(pid);
                     self.send_host(host, &ToHost::Interrupted { pid: pid.0 });
                 }
             }
@@ -301,7 +308,7 @@ impl Warden {
             } => self.record_migration(pid, from, to, outcome),
             FromHost::Cpu { ns, .. } => {
                 self.record_cpu_time(pid, ns, Reporter::Host(host));
-                self.accounting().enforce_limit(pid, ns);
+                self.enforce_own_cpu_limit(pid);
             }
             FromHost::Stays { why, .. } => {
                 self.tree

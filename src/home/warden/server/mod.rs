@@ -32,6 +32,7 @@ use crate::home::warden::placement::sampler::Sampler;
 use crate::home::warden::placement::{Pins, Placement};
 use crate::home::warden::polling::Polling;
 use crate::home::warden::server::supervisor::Persistent;
+use crate::home::warden::site_limits::SiteLimits;
 use crate::home::warden::tree::{JobInfo, Request, Tree};
 use crate::home::{filter, interface};
 use crate::mail::names;
@@ -41,7 +42,7 @@ use crate::sys::poll::{self, Interest};
 use crate::sys::ptrace::exit_trap;
 use crate::sys::seccomp::Notification;
 use crate::sys::unix::{SIGCHLD, SignalFd};
-use crate::sys::{lease, mem, optional, procfs, tracked};
+use crate::sys::{lease, mem, optional, process_limit, procfs, tracked};
 use crate::syscall::GROWING;
 use crate::wire::again;
 use crate::wire::frame::write_frame;
@@ -89,26 +90,44 @@ pub fn serve(
     again::persist_for(job.persists.then_some(job.pid));
     let created = Warden::new(job, hello, listener, kept);
     again::persist_for(None);
+    let is_first = launch.is_some();
     let mut warden = match (created, launch) {
         (created, None) => created?,
-        // mosrun prints the error, and there is no job to supervise.
-        (Err(error), Some(mut launch)) => {
-            return write_frame(&mut launch, &Ready::No(error.to_string()));
-        }
-        (Ok(mut warden), Some(launch)) => {
-            warden.launcher = Launcher::new(launch, job.start.is_some())?;
-            if let Some((node, may_stay)) = job.start {
-                warden.submit(Pid(job.pid), Request::start(node, may_stay));
+        (created, Some(mut launch)) => {
+            match created.and_then(|mut it| it.start_threads(job.stays).map(|()| it)) {
+                // mosrun prints the error, and there is no job to supervise.
+                Err(error) => {
+                    return write_frame(&mut launch, &Ready::No(cannot_start(&error)));
+                }
+                Ok(mut warden) => {
+                    warden.launcher = Launcher::new(launch, job.start.is_some())?;
+                    if let Some((node, may_stay)) = job.start {
+                        warden.submit(Pid(job.pid), Request::start(node, may_stay));
+                    }
+                    warden
+                }
             }
-            warden
         }
     };
-    let served = warden.start(job.stays).and_then(|()| warden.run());
+    let started = match is_first {
+        true => Ok(()),
+        false => warden.take_over(job.stays),
+    };
+    let served = started.and_then(|()| warden.run());
     if served.is_err() {
         // The leases must stay in force for the next warden.
         std::mem::forget(warden);
     }
     served
+}
+
+fn cannot_start(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::WouldBlock => {
+            process_limit::explain(format!("cannot start mos-warden: {error}"))
+        }
+        _ => error.to_string(),
+    }
 }
 
 impl Warden {
@@ -164,6 +183,7 @@ impl Warden {
             pressure: Default::default(),
             movers: Default::default(),
             cpu_times: Default::default(),
+            site_limits: SiteLimits::new(Instant::now()),
             readers: Default::default(),
             mailboxes: Default::default(),
             streams: Default::default(),
@@ -191,15 +211,17 @@ impl Warden {
         Ok(warden)
     }
 
-    /// Takes over from a previous warden, if there was one, and starts the helper threads.
-    fn start(&mut self, pinned: bool) -> io::Result<()> {
-        if self.launcher.fd().is_none() {
-            self.tree.distrust_mark();
-            self.refresh();
-            self.check_protected();
-            self.cpu_times.find_waiters(&self.tree);
-            self.listener.release_all()?;
-        }
+    /// Continues the work of a previous warden.
+    fn take_over(&mut self, pinned: bool) -> io::Result<()> {
+        self.tree.distrust_mark();
+        self.refresh();
+        self.check_protected();
+        self.cpu_times.find_waiters(&self.tree);
+        self.listener.release_all()?;
+        self.start_threads(pinned)
+    }
+
+    fn start_threads(&mut self, pinned: bool) -> io::Result<()> {
         let (storage, sampler) = (self.storage.clone(), self.placement.sampler().cloned());
         sampler.as_ref().map_or(Ok(()), Sampler::spawn)?;
         let slots = self.slots.clone();

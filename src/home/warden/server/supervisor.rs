@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::home::launch::{Hello, Introduction, WardenJob};
+use crate::home::launch::{Hello, Introduction, Ready, WardenJob};
 use crate::home::private::storage::Storage;
 use crate::home::warden::link::Notifications;
 use crate::home::warden::mm::keeper::{LeaseKeeper, LeaseRegistry};
@@ -16,12 +16,14 @@ use crate::home::warden::tree::{self, Sessions, Stderr};
 use crate::sys::ids::Pid;
 use crate::sys::poll::{self, Interest};
 use crate::sys::unix::{self, Ended, Fork};
-use crate::sys::{lent, process, sharers, socket};
+use crate::sys::{lent, process, process_limit, sharers, socket};
 use crate::wire::events::{Change, Event};
 use crate::wire::frame::{read_frame, write_frame};
 
 /// The delay before a restart, so that a failing warden does not occupy a CPU.
 const PAUSE: Duration = Duration::from_millis(100);
+/// The exit status of a warden that could not create its threads.
+const NO_THREAD: i32 = 2;
 
 /// The entry point of `mos-warden`. `launch` is the connection to mosrun. Returns when the job ends.
 pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
@@ -53,10 +55,19 @@ pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
     let sessions = (unix::memfd(c"sessions")?, tree::ancestors(Pid(job.pid)));
     sharers::record_inherited(Pid(job.pid));
     let stderr = Stderr::of(Pid(job.pid));
+    let mut has_named_limit = false;
     loop {
         let (ours, theirs) = UnixStream::pair()?;
-        match unix::fork()? {
-            Fork::Child => {
+        let is_at_limit = match unix::fork() {
+            // The job's syscalls would fail if this process closed the listener.
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => match &mut launch {
+                Some(launch) => {
+                    return write_frame(launch, &Ready::No(super::cannot_start(&error)));
+                }
+                None => true,
+            },
+            Err(error) => return Err(error),
+            Ok(Fork::Child) => {
                 drop(ours);
                 // Only the warden may hold the wakeup pipe, or it would miss the end of the job.
                 let calls = Notifications::new(listener, record);
@@ -73,15 +84,16 @@ pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
                     stderr,
                 )
             }
-            Fork::Parent { child } => {
+            Ok(Fork::Parent { child }) => {
                 launch = None;
                 drop(theirs);
                 keeper.serve(&ours);
-                if unix::reap(child, true)?.is_some_and(|(_, ended)| ended == Ended::Exited(0)) {
-                    return Ok(());
+                match unix::reap(child, true)?.map(|(_, ended)| ended) {
+                    Some(Ended::Exited(0)) => return Ok(()),
+                    ended => ended == Some(Ended::Exited(NO_THREAD)),
                 }
             }
-        }
+        };
         // Only a hangup matters: it means that no process uses the filter.
         let ready = poll::wait_events(
             &[(listener.as_fd().as_raw_fd(), Interest::Write)],
@@ -89,6 +101,16 @@ pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
         )?;
         if ready[0].hung_up {
             return Ok(());
+        }
+        let is_repeated = std::mem::replace(&mut has_named_limit, is_at_limit);
+        if is_at_limit && is_repeated {
+            continue;
+        } else if is_at_limit {
+            let limit = process_limit::exhausted();
+            let text = format!(
+                "mosrun: {limit}; the job may be blocked until mos-warden can be restarted\n"
+            );
+            stderr.write(&[Pid(job.pid)], &text);
         }
         let text = "gets a new mos-warden, because the last one failed or was killed";
         Event::of(Pid(job.pid), Change::Warning(text.into())).report();
@@ -122,7 +144,10 @@ fn warden(
         Ok(()) => 0,
         Err(error) => {
             log::warn!("warden of {}: {error}", job.pid);
-            1
+            match error.kind() {
+                io::ErrorKind::WouldBlock => NO_THREAD,
+                _ => 1,
+            }
         }
     };
     process::exit_now(status)

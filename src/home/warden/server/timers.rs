@@ -35,6 +35,7 @@ impl Warden {
             self.aftermath.deadline(),
             self.losses.notices.deadline(),
             self.cpu_times.deadline(),
+            self.site_limits.deadline(),
             self.checkpoints.deadlines().map(|(_, at)| at).min(),
             self.survivors.deadlines().map(|(_, at)| at).min(),
             self.placement.deadline(),
@@ -112,6 +113,7 @@ impl Warden {
             self.answer_offer(offer, now);
         }
         self.check_memory(now);
+        self.watch_cpu_limits(now);
         self.run_slots(now);
         self.run_placement(now);
         self.sample_job(now);

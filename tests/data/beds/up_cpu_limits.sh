@@ -1,0 +1,61 @@
+# ulimit -t on the login node, and in the job. With ALL_LIMITS, also on the nodes, and the warnings.
+. "${scenario%/*}/up_joins.sh"
+ln -s home-1 "$D/home-2"
+bare_machine 2 /bin/sh 2001
+# Each argument is a number of CPU seconds to use, or a node to migrate to.
+cat >burn.py <<'END'
+import os, subprocess, sys, time
+for step in sys.argv[1:]:
+    if step.startswith("@"):
+        while subprocess.run(["mosmigrate", "--wait", str(os.getpid()), step[1:]], capture_output=True).returncode:
+            time.sleep(0.1)
+    else:
+        end = time.process_time() + float(step)
+        while time.process_time() < end:
+            sum(range(100000))
+print("finished")
+END
+burn="/usr/bin/python3 burn.py"
+
+# The limits of the login node and of the nodes are in the syntax of prlimit.
+# run LOGIN_LIMIT NODE_LIMIT NODES STATUS COMMAND...
+run() {
+    login=$1 on_nodes=$2 nodes=$(seq "$3") wanted=$4
+    shift 4
+    start job 1 prlimit --core=0 --cpu="$login" mos up --listen join -- -L "$@"
+    logs job "run this on it"
+    for node in $nodes; do start "node$node" 2 prlimit --cpu="$on_nodes" mos up --join join --cpus 1; done
+    ended job "$wanted"
+    for node in $nodes; do await test -s "node$node.status"; done
+}
+
+run 2 unlimited 1 0 $burn @2 3.2
+says finished
+lacks "(python3).*ulimit"
+echo "an inherited limit counts only the time at home"
+
+run 100 unlimited 1 137 prlimit --cpu=1 $burn @2 30
+says "(python3) has reached the CPU time limit of 1 s (ulimit -t); it counts the time on all nodes"
+echo "the job's own limit counts all"
+[ -n "${ALL_LIMITS-}" ] || exit 0
+
+# Slurm passes on the soft limit. The kernel of neither node sees that much time.
+run 3:100 3:unlimited 2 152 $burn @2 2 @3 2.5
+says "(python3) has reached the CPU time limit of 3 s (ulimit -t), which its allocation has"
+echo "a node's limit counts all"
+
+run 2 unlimited 1 137 $burn 30
+says "warning: .*(python3) has used 1 s on this machine, .* will reach the CPU time limit of 2 s (ulimit -t)"
+says "(python3) is about to be ended by the CPU time limit of 2 s (ulimit -t)"
+echo "a process at home is warned"
+
+machine 3 /bin/sh 2001
+on 3 sh -c 'prlimit --pid $(pgrep -o -x sshd) --cpu=600'
+start job 1 env -u MOS_SSH prlimit --as=$((64 << 30)) mos up --via host3 --listen join -- true
+logs job "run this on it"
+tell job TERM
+ended job
+says "warning: host3: the CPU time limit of 600 s (ulimit -t) applies to the process that forwards"
+says "warning: this machine's limit of .* (ulimit -v) also applies to processes on other nodes"
+nothing_is_left 1 2 3
+echo "other limits are named"
