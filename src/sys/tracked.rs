@@ -82,6 +82,13 @@ pub(crate) fn cpu_ns(pid: Pid) -> Option<u64> {
     clock_ns(process_clock(pid.0)).ok()
 }
 
+/// The CPU time that the kernel compares with `RLIMIT_CPU`. It is sampled at ticks, so it differs from [`cpu_ns`].
+pub(crate) fn ticked_time(pid: Pid) -> Option<std::time::Duration> {
+    // As in `process_clock`, for `CPUCLOCK_PROF`, which is 0.
+    let ns = clock_ns(!pid.0 << 3).ok()?;
+    Some(std::time::Duration::from_nanos(ns))
+}
+
 /// Any clock, in nanoseconds.
 pub fn clock_ns(id: i32) -> io::Result<u64> {
     let mut time = libc::timespec {

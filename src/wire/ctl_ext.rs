@@ -38,8 +38,9 @@ pub(crate) enum FromHostExt {
     PeakMemory(u64),
     /// A further reply to [`ToHostExt::Probe`], if the guest is blocked: in a sleep, or else for home.
     Blocked { is_sleeping: bool },
-    /// Follows a report of CPU time: the limit of the allocation in which the guest runs.
-    CpuLimit(CpuLimit),
+    /// The limit of the allocation in which the guest runs, and the seconds that the node's kernel has
+    /// counted against it. Follows a report of CPU time, or a signal from that kernel.
+    CpuLimit { limit: CpuLimit, counted_s: u64 },
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,7 +112,7 @@ impl Message for FromHostExt {
             FromHostExt::Reads(_) => Features::READS,
             FromHostExt::PeakMemory(_) => Features::PEAKS,
             FromHostExt::Blocked { .. } => Features::BLOCKS,
-            FromHostExt::CpuLimit(_) => Features::CPU_LIMITS,
+            FromHostExt::CpuLimit { .. } => Features::CPU_LIMITS,
             FromHostExt::Hold => Features::HOLDS,
             FromHostExt::Traffic(_) => Features::TRAFFIC,
             FromHostExt::LeasesExpired => Features::LEASE_EXPIRY,

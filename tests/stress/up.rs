@@ -243,6 +243,7 @@ fn cpu_time_limits_are_enforced_and_named() {
         "an inherited limit counts only the time at home",
         "the job's own limit counts all",
         "a node's limit counts all",
+        "a node's kernel is not evaded",
         "a process at home is warned",
         "other limits are named",
     ];

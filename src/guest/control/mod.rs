@@ -8,6 +8,7 @@
 //! keeps the endpoint. After a migration, the destination opens a new one.
 
 pub(crate) mod copies;
+pub(crate) mod cpu_limit;
 mod idle;
 pub(crate) mod keepalive;
 pub(crate) mod loss;

@@ -14,11 +14,10 @@ mod query;
 mod system_time;
 
 use std::io;
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use crate::config::cpu_limit::CpuLimit;
-use crate::config::{Paths, joining};
+use crate::guest::control::cpu_limit::CountedTime;
 use crate::guest::cputime::cache::TimeCache;
 use crate::guest::cputime::children::{ChildTimes, Used};
 use crate::guest::cputime::peak::Peak;
@@ -35,13 +34,6 @@ use crate::wire::system_time::{Account, UNREPORTED};
 use crate::wire::warden;
 
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The limit of a node that has joined its cluster. It replaces that of the login node.
-static ALLOCATION_LIMIT: LazyLock<Option<CpuLimit>> = LazyLock::new(|| {
-    let is_allocation = || joining::planned_cpus(&Paths::from_env()).is_some();
-    Some(CpuLimit::own()).filter(|it| *it != CpuLimit::NONE && is_allocation())
-});
-
 /// Exiting takes about this long, which does not justify connecting to the warden.
 const NEGLIGIBLE_NS: u64 = 1_000_000;
 /// The resolution of a thread's system time.
@@ -52,6 +44,7 @@ pub struct CpuAccount {
     clock: CpuClock,
     system: SystemTime,
     peak: Peak,
+    counted: CountedTime,
     earlier_ns: u64,
     reported_ns: u64,
     report_at: Instant,
@@ -68,6 +61,7 @@ impl CpuAccount {
             pid: task.pid(),
             system: SystemTime::default(),
             peak: Peak::new(task.pid()),
+            counted: CountedTime::default(),
             clock: CpuClock::new(task.pid().0),
             earlier_ns: task.image().journey.cpu_away_ns,
             reported_ns: 0,
@@ -99,6 +93,7 @@ impl CpuAccount {
     pub fn on_exec(&mut self, task: &Task) -> CpuAccount {
         CpuAccount {
             peak: self.peak.on_exec(task.pid()),
+            counted: self.counted,
             reported_ns: self.reported_ns,
             report_at: self.report_at,
             system: std::mem::take(&mut self.system),
@@ -179,11 +174,14 @@ impl CpuAccount {
         if ns > self.reported_ns {
             self.reported_ns = ns;
             task.control().send(&FromHost::Cpu { pid, ns });
-            if let Some(limit) = *ALLOCATION_LIMIT {
-                task.control().try_send(&FromHostExt::CpuLimit(limit));
-            }
+            self.counted.report(&mut task.control(), self.pid);
             self.peak.report(task);
         }
+    }
+
+    /// The guest has died of `SIGKILL`.
+    pub(crate) fn on_killed(&self, task: &Task) {
+        self.counted.on_killed(&mut task.control());
     }
 
     /// Makes the warden check whether the home process has been stopped.

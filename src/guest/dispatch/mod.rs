@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use crate::guest::control::loss;
 use crate::guest::lifecycle::{Arrival, fork_server};
-use crate::guest::task::{Ending, Task, ThreadIndex};
+use crate::guest::task::{Ending, ThreadIndex};
 use crate::guest::{Guest, lifecycle};
 use crate::sys::missing::Device;
 use crate::sys::tracked;
@@ -53,10 +53,14 @@ fn receive_and_serve(arrival: Arrival, device: Option<&Device>) -> io::Result<En
 }
 
 /// `None` if the process is not lost, or if a connection has failed.
-fn cause_of_loss(task: &Task, ending: &io::Result<Ending>) -> Option<String> {
+fn cause_of_loss(guest: &Guest, ending: &io::Result<Ending>) -> Option<String> {
+    let on_killed = || {
+        guest.cpu.on_killed(&guest.task);
+        Some(loss::cause_of_death().into())
+    };
     match ending {
-        Ok(Ending::GuestDied) => Some(loss::cause_of_death().into()),
-        Err(_) if tracked::ends(task.pid().0) => Some(loss::cause_of_death().into()),
+        Ok(Ending::GuestDied) => on_killed(),
+        Err(_) if tracked::ends(guest.task.pid().0) => on_killed(),
         Err(error) if error.kind() == io::ErrorKind::Other => Some(error.to_string()),
         _ => None,
     }
@@ -70,7 +74,7 @@ fn cause_of_loss(task: &Task, ending: &io::Result<Ending>) -> Option<String> {
 pub fn serve(mut guest: Guest) -> io::Result<Ending> {
     loop {
         let ending = guest.event_loop();
-        if let Some(cause) = cause_of_loss(&guest.task, &ending) {
+        if let Some(cause) = cause_of_loss(&guest, &ending) {
             // The last lines of a log may explain the loss.
             let _ = guest.end_write_burst(ThreadIndex::FIRST);
             let _ = guest.task.finish_writes();

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use crate::guest::control::cpu_limit;
 use crate::guest::host::ignore_esrch;
 use crate::guest::task::Current;
 use crate::image::{Area, Kind};
@@ -9,6 +10,7 @@ use crate::migrate::deputy::SigInfo;
 use crate::migrate::tracee;
 use crate::sys::abi::{self, SI_ADDR, SI_CODE, SIG_DFL, SIG_IGN};
 use crate::sys::mem::{word32, word64};
+use crate::sys::process::SIGXCPU;
 
 /// `is_spurious` says whether a memory fault occurred in mos's code, which the thread has since
 /// left.
@@ -29,6 +31,9 @@ pub fn on_delivery_stop(
     // It is a duplicate, was withdrawn, or is from another process on this node, as at shutdown.
     let is_stale = word32(&info, SI_CODE) as i32 <= 0;
     if is_stale || matches!(signo, abi::SIGSEGV | abi::SIGBUS) && is_spurious() {
+        return current.cont(0);
+    }
+    if signo == SIGXCPU && cpu_limit::on_signal(&mut current.control()) {
         return current.cont(0);
     }
     on_fault(current, signo, info)

@@ -45,12 +45,13 @@ enum Owner {
     Mos,
 }
 
-/// Where a limit that counts the time on all nodes comes from.
+/// Where the limit of a process with a host comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Source {
     Job,
     /// The allocation in which the process runs.
     Node,
+    Login,
 }
 
 struct Watched {
@@ -61,8 +62,6 @@ struct Watched {
 pub(super) struct SiteLimits {
     /// Counts only the time used on this machine.
     pub login: CpuLimit,
-    /// The limit that a host has reported last.
-    pub node: CpuLimit,
     /// The cluster was made for jobs whose user may not know the limits that apply.
     is_enabled: bool,
     watched: HashMap<Pid, Watched>,
@@ -81,7 +80,6 @@ impl SiteLimits {
         let has_limit = is_enabled && [login, CpuLimit::own()] != [CpuLimit::NONE; 2];
         SiteLimits {
             login,
-            node: CpuLimit::NONE,
             is_enabled,
             watched: HashMap::new(),
             scan_at: has_limit.then_some(now + MIN_INTERVAL),
@@ -156,6 +154,7 @@ impl SiteLimits {
         let is_new = self.is_enabled && self.given.insert(Notice::ReachedRemotely(source));
         let origin = match source {
             Source::Job => "; it counts the time on all nodes",
+            Source::Login => " of this machine",
             Source::Node => {
                 ", which its allocation has; Slurm passes on that of the login node, \
                  unless sbatch has --propagate=NONE"

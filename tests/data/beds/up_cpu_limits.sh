@@ -44,6 +44,14 @@ run 3:100 3:unlimited 2 152 $burn @2 2 @3 2.5
 says "(python3) has reached the CPU time limit of 3 s (ulimit -t), which its allocation has"
 echo "a node's limit counts all"
 
+# The node's kernel acts before the next report. Neither a return nor a recovery may follow.
+for limit in 152,2:unlimited 137,2; do
+    run unlimited "${limit#*,}" 1 "${limit%,*}" --survive $burn @2 2.4
+    says "(python3) has reached the CPU time limit of 2 s (ulimit -t), which its allocation has"
+    lacks "finished\|lost\|resumed"
+done
+echo "a node's kernel is not evaded"
+
 run 2 unlimited 1 137 $burn 30
 says "warning: .*(python3) has used 1 s on this machine, .* will reach the CPU time limit of 2 s (ulimit -t)"
 says "(python3) is about to be ended by the CPU time limit of 2 s (ulimit -t)"

@@ -42,6 +42,8 @@ pub struct CpuTimes {
     waiters: HashSet<Pid>,
     /// The CPU second in which each process was last signalled for `RLIMIT_CPU`.
     limit_signalled: HashMap<Pid, u64>,
+    /// The processes that have reached a hard limit.
+    limit_killed: HashSet<Pid>,
 }
 
 /// [`CpuTimes`] with the read-only context that updates need.
@@ -90,6 +92,7 @@ impl CpuTimes {
     /// The signal that is due after `used_s`: `SIGXCPU` each second past the soft limit, `SIGKILL` at the hard one.
     pub(crate) fn limit_signal(&mut self, pid: Pid, used_s: u64, limit: CpuLimit) -> Option<i32> {
         if used_s >= limit.hard {
+            self.limit_killed.insert(pid);
             return Some(process::SIGKILL);
         }
         let is_due =
@@ -97,9 +100,14 @@ impl CpuTimes {
         is_due.then_some(process::SIGXCPU)
     }
 
+    pub(crate) fn is_killed_by_limit(&self, pid: Pid) -> bool {
+        self.limit_killed.contains(&pid)
+    }
+
     /// The account stays until the process has been reaped.
     pub fn forget(&mut self, pid: Pid) {
         self.limit_signalled.remove(&pid);
+        self.limit_killed.remove(&pid);
     }
 
     pub(crate) fn fd(&self) -> Option<RawFd> {

@@ -12,40 +12,27 @@ use crate::sys::{process, process_limit};
 use crate::wire::events::{Change, Event};
 use crate::wire::refusal::Refusal;
 
-/// The kernel's count of ticks can be ahead of the reported time by this much, plus one per cent.
-const TICK_ERROR: Duration = Duration::from_millis(200);
-
 impl Warden {
     /// Call after a host has reported time. The home kernel enforces the login node's limit.
     pub(crate) fn enforce_own_cpu_limit(&mut self, pid: Pid) {
         let limit = CpuLimit::of(pid.0);
         if limit != CpuLimit::NONE {
             let own = limit.without(self.site_limits.login, local_time(pid).as_secs());
-            self.enforce_cpu_limit(pid, own, Source::Job);
+            self.enforce_cpu_limit(pid, self.total_time(pid).as_secs(), own, Source::Job);
         }
     }
 
-    /// The node's kernel counts only the time since the arrival, so each migration would evade its limit.
-    pub(crate) fn enforce_node_cpu_limit(&mut self, pid: Pid, limit: CpuLimit) {
+    /// `counted_s` is only the time since the arrival, so each migration would evade a limit on it.
+    pub(crate) fn enforce_node_cpu_limit(&mut self, pid: Pid, limit: CpuLimit, counted_s: u64) {
         // A process with a mailbox can have a host on the login node.
-        if !self.tree.is(pid, |it| it.node() == Some(self.home())) {
-            self.site_limits.node = limit;
-            self.enforce_cpu_limit(pid, limit, Source::Node);
-        }
+        let (used_s, source) = match self.tree.is(pid, |it| it.node() == Some(self.home())) {
+            true => (counted_s, Source::Login),
+            false => (counted_s.max(self.total_time(pid).as_secs()), Source::Node),
+        };
+        self.enforce_cpu_limit(pid, used_s, limit, source);
     }
 
-    /// Call after the last report of a guest, which the node's kernel may have ended first.
-    pub(crate) fn name_node_cpu_limit(&mut self, pid: Pid) {
-        let limit_s = self.site_limits.node.soft;
-        let with_tick_error = |used: Duration| used + used / 100 + TICK_ERROR;
-        if limit_s != u64::MAX && with_tick_error(self.total_time(pid)).as_secs() >= limit_s {
-            let message = self.site_limits.on_remote_limit(pid, limit_s, Source::Node);
-            self.name_limit(pid, message);
-        }
-    }
-
-    fn enforce_cpu_limit(&mut self, pid: Pid, limit: CpuLimit, source: Source) {
-        let used_s = self.total_time(pid).as_secs();
+    fn enforce_cpu_limit(&mut self, pid: Pid, used_s: u64, limit: CpuLimit, source: Source) {
         if self.tree.contains(pid)
             && let Some(signal) = self.cpu_times.limit_signal(pid, used_s, limit)
         {

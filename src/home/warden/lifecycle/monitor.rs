@@ -47,7 +47,9 @@ impl Warden {
 
     pub(crate) fn on_guest_lost(&mut self, host: HostId, cause: &str) {
         if let Some(pid) = self.hosts.get(host).map(|it| it.pid()) {
-            self.losses.on_report(&self.tree, host, pid, cause);
+            if !self.cpu_times.is_killed_by_limit(pid) {
+                self.losses.on_report(&self.tree, host, pid, cause);
+            }
             self.hosts.send(host, &ToHostExt::LossRecorded);
         }
     }

@@ -242,9 +242,9 @@ impl Warden {
                         self.cpu_times.record_peaks(host.pid(), kb, 0);
                     }
                 }
-                Incoming::Extension(FromHostExt::CpuLimit(limit)) => {
+                Incoming::Extension(FromHostExt::CpuLimit { limit, counted_s }) => {
                     if let Some(host) = self.hosts.get(host) {
-                        self.enforce_node_cpu_limit(host.pid(), limit);
+                        self.enforce_node_cpu_limit(host.pid(), limit, counted_s);
                     }
                 }
                 Incoming::Extension(FromHostExt::LeasesExpired) => self.on_leases_expired(host),
@@ -288,7 +288,6 @@ impl Warden {
                 cpu_ns, threads, ..
             } => {
                 self.record_cpu_time(pid, cpu_ns, Reporter::Host(host));
-                self.name_node_cpu_limit(pid);
                 self.on_host_left(host, pid, threads);
             }
             FromHost::Interrupt { .. } => {
