@@ -245,6 +245,7 @@ fn cpu_time_limits_are_enforced_and_named() {
         "a node's limit counts all",
         "a node's kernel is not evaded",
         "a process at home is warned",
+        "a process of mos is watched",
         "other limits are named",
     ];
     expect_long("cpu_limits", &[("ALL_LIMITS", "1")], &lines);

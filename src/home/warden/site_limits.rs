@@ -190,9 +190,9 @@ impl SiteLimits {
     }
 }
 
-/// The CPU time on this machine.
+/// The CPU time that this machine's kernel has counted against the limit.
 pub(super) fn local_time(pid: Pid) -> Duration {
-    Duration::from_nanos(tracked::cpu_ns(pid).unwrap_or(0))
+    tracked::ticked_time(pid).unwrap_or_default()
 }
 
 fn notice(owner: Owner, used: Duration, limit: Duration) -> Option<Notice> {

@@ -57,6 +57,15 @@ says "warning: .*(python3) has used 1 s on this machine, .* will reach the CPU t
 says "(python3) is about to be ended by the CPU time limit of 2 s (ulimit -t)"
 echo "a process at home is warned"
 
+start job 1 prlimit --core=0 --cpu=4 mos up --listen join -- -L -2 perl -e 'open F, "/dev/zero"; 1 while sysread F, $_, 1 << 20'
+logs job "run this on it"
+start node1 2 mos up --join join --cpus 1
+logs job "warning: .*(mos-link) has used 2 s on this machine, .*may lose its remote processes"
+tell job TERM
+ended job
+ended node1
+echo "a process of mos is watched"
+
 machine 3 /bin/sh 2001
 on 3 sh -c 'prlimit --pid $(pgrep -o -x sshd) --cpu=600'
 start job 1 env -u MOS_SSH prlimit --as=$((64 << 30)) mos up --via host3 --listen join -- true
