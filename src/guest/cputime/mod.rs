@@ -17,6 +17,7 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use crate::guest::control::cpu_limit::CountedTime;
 use crate::guest::cputime::cache::TimeCache;
 use crate::guest::cputime::children::{ChildTimes, Used};
 use crate::guest::cputime::peak::Peak;
@@ -43,6 +44,7 @@ pub struct CpuAccount {
     clock: CpuClock,
     system: SystemTime,
     peak: Peak,
+    counted: CountedTime,
     earlier_ns: u64,
     reported_ns: u64,
     report_at: Instant,
@@ -59,6 +61,7 @@ impl CpuAccount {
             pid: task.pid(),
             system: SystemTime::default(),
             peak: Peak::new(task.pid()),
+            counted: CountedTime::default(),
             clock: CpuClock::new(task.pid().0),
             earlier_ns: task.image().journey.cpu_away_ns,
             reported_ns: 0,
@@ -90,6 +93,7 @@ impl CpuAccount {
     pub fn on_exec(&mut self, task: &Task) -> CpuAccount {
         CpuAccount {
             peak: self.peak.on_exec(task.pid()),
+            counted: self.counted,
             reported_ns: self.reported_ns,
             report_at: self.report_at,
             system: std::mem::take(&mut self.system),
@@ -170,8 +174,14 @@ impl CpuAccount {
         if ns > self.reported_ns {
             self.reported_ns = ns;
             task.control().send(&FromHost::Cpu { pid, ns });
+            self.counted.report(&mut task.control(), self.pid);
             self.peak.report(task);
         }
+    }
+
+    /// The guest has died of `SIGKILL`.
+    pub(crate) fn on_killed(&self, task: &Task) {
+        self.counted.on_killed(&mut task.control());
     }
 
     /// Makes the warden check whether the home process has been stopped.

@@ -64,7 +64,8 @@ impl Login {
         spawn::with_blocked(&mut ssh, &job::KEYBOARD_SIGNALS);
         spawn::dies_with_us(&mut ssh, unix::SIGTERM);
         let (args, limit) = (["up", ARGUMENT].map(OsStr::new), Some(ssh::PROMPT_TIMEOUT));
-        let started = ssh::start_within(ssh, host, &args, &mut link::progress(host), limit);
+        let login = || ssh::start_within(ssh, host, &args, &mut link::progress(host), limit);
+        let started = ssh::messages::show_during(&stderr, login);
         announce("");
         Ok(Login {
             host: host.into(),
@@ -90,6 +91,9 @@ impl Login {
             token: unix::random_u64(),
         };
         let ready = self.ask(&setup).map_err(|why| at(&self.host, why))?;
+        if let Some(warning) = &ready.warning {
+            eprintln!("mos up: warning: {}", at(&self.host, warning));
+        }
         let file = JoinFile {
             addresses: Vec::new(),
             port: ready.port,

@@ -30,6 +30,7 @@ impl Warden {
     ) {
         if let Outcome::Stayed(refusal) = &outcome {
             self.learn_cpu_needs(pid, &refusal.why);
+            self.on_migration_failed(pid, refusal);
         }
         // A process with a mailbox can move to and from a host on its home node.
         if from != to {
@@ -46,7 +47,9 @@ impl Warden {
 
     pub(crate) fn on_guest_lost(&mut self, host: HostId, cause: &str) {
         if let Some(pid) = self.hosts.get(host).map(|it| it.pid()) {
-            self.losses.on_report(&self.tree, host, pid, cause);
+            if !self.cpu_times.is_killed_by_limit(pid) {
+                self.losses.on_report(&self.tree, host, pid, cause);
+            }
             self.hosts.send(host, &ToHostExt::LossRecorded);
         }
     }
