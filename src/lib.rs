@@ -23,6 +23,7 @@
 //! - `queue`: the policy of the cluster-wide queue (pure).
 //! - `simulate`: the pure rooms under a virtual clock.
 //! - `node`: mosd.
+//! - `allocations`: the manager of nodes that join and leave, and of their Slurm jobs.
 //! - `applets`: the commands, behind [`main`].
 
 /// Keeps the public path of each module that has moved to a directory below the calling one.
@@ -35,6 +36,7 @@ macro_rules! moved_modules {
     )*};
 }
 
+mod allocations;
 #[path = "../applets/mod.rs"]
 mod applets;
 pub mod balance;

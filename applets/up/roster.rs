@@ -5,16 +5,13 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
+pub(super) use crate::config::joining::{FIRST, MAX_NODES};
 use crate::config::{Paths, read_text, save};
 use crate::sys::unix;
 
 use super::protocol::Files;
 
 pub const FILE: &str = crate::config::rejoin::HOSTS;
-/// The number of the node that manages the cluster.
-pub const FIRST: u32 = 1;
-/// Each node takes one line of `mosix.map`.
-pub const MAX_NODES: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {

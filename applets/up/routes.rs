@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::protocol::Facts;
 use super::roster::Member;
+pub(super) use crate::config::joining::loopback_address;
 use crate::config::links::Route;
 
 /// How one node reaches the port of another.
@@ -126,12 +127,6 @@ pub fn lacks_tls(pair: [&Facts; 2]) -> bool {
         && pair
             .iter()
             .all(|it| it.encryption.as_deref() != Some("off"))
-}
-
-/// The address of a node that only links reach. Its machine has it on any network.
-pub fn loopback_address(number: u32) -> Ipv4Addr {
-    // Below the proxy addresses.
-    (u32::from(Ipv4Addr::new(127, 0, 64, 0)) + number % 0x4000).into()
 }
 
 #[cfg(test)]

@@ -12,10 +12,20 @@ use super::{Paths, read_table};
 
 /// In `etc`. It holds the result of [`planned_cpus`].
 pub(crate) const FILE: &str = "up.joins";
+/// The number of the node that manages a cluster of `mos up`.
+pub(crate) const FIRST: u32 = 1;
+/// Each node takes one line of `mosix.map`.
+pub(crate) const MAX_NODES: usize = 256;
 /// The address of node 1.
 pub(crate) const HOME: Ipv4Addr = Ipv4Addr::new(127, 0, 64, 1);
 /// The link process on the login node of `mos up --via`. It forwards between all nodes, but is none.
 pub(crate) const RELAY: Ipv4Addr = Ipv4Addr::new(127, 0, 64, 0);
+
+/// The address of a node that only links reach. Its machine has it on any network.
+pub(crate) fn loopback_address(number: u32) -> Ipv4Addr {
+    // Below the proxy addresses.
+    (u32::from(Ipv4Addr::new(127, 0, 64, 0)) + number % 0x4000).into()
+}
 
 pub(crate) fn file(paths: &Paths) -> PathBuf {
     paths.etc().join(FILE)
@@ -24,6 +34,11 @@ pub(crate) fn file(paths: &Paths) -> PathBuf {
 /// The CPUs of all nodes that were requested, or 0 if that is unknown. `None` in other clusters.
 pub(crate) fn planned_cpus(paths: &Paths) -> Option<u32> {
     read_table(&file(paths)).trim().parse().ok()
+}
+
+/// What the manager of a kept cluster has to tell.
+pub(crate) fn status_file(paths: &Paths) -> PathBuf {
+    paths.var().join("up.status")
 }
 
 /// On node 1, the manager locks this file while it sends frozen processes to new nodes.

@@ -5,54 +5,46 @@ use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::os::unix::process::ExitStatusExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::file::{JoinFile, Written};
-use super::jobs::Runner;
-use super::listener::Listener;
-use super::manager::{Event, Manager};
-use super::members::Members;
-use super::messages;
-use super::relay::client::{Login, Relay};
-use super::sbatch::{self, Slurm};
+use super::maps;
+use super::relay::client::Login;
+use crate::allocations::file::JoinFile;
+use crate::allocations::jobs::Runner;
+use crate::allocations::listener::Listener;
+use crate::allocations::manager::{self, Access, Event, FirstNode, Lack, Manager};
+use crate::allocations::members::Members;
+use crate::allocations::messages::Slot;
+use crate::allocations::sbatch::Slurm;
 use crate::applets::common::named;
+use crate::applets::up::doubts::quoted;
 use crate::applets::up::interface::Interfaces;
 use crate::applets::up::link::Link;
 use crate::applets::up::ports::{self, Port};
 use crate::applets::up::protocol::{Facts, Files, Request};
 use crate::applets::up::roster::{FIRST, Roster};
+use crate::applets::up::verify::{self, CpuLack};
 use crate::applets::up::{Scope, is_program, job};
+use crate::config::links::Route;
 use crate::config::{Paths, Ports, Secret, joining, rejoin};
 use crate::sys::socket;
 use crate::sys::unix::{self, SIGCHLD, SignalFd};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A test can fail because another node joins, which restarts gossip.
+const TEST_ATTEMPTS: usize = 4;
 
 pub struct Options {
     pub sbatch: Option<Vec<String>>,
     pub via: Option<String>,
-    pub jobs: Option<u16>,
-    pub cpu_hours: Option<f64>,
-    pub idle_timeout: Duration,
-    pub home_timeout: Duration,
     pub file: Option<PathBuf>,
     pub port: Option<u16>,
     pub interfaces: Option<Interfaces>,
-    pub has_command: bool,
-    pub is_portable: bool,
-    pub is_quiet: bool,
-}
-
-/// Where nodes connect and jobs are submitted: on this machine, or through a relay.
-pub struct Access {
-    pub join_command: String,
-    pub runner: Option<Runner>,
-    pub file: Option<Written>,
-    pub relay: Option<Relay>,
+    pub manager: manager::Options,
 }
 
 /// The running manager. Dropping this ends all jobs.
@@ -148,7 +140,7 @@ pub fn file_path(chosen: Option<PathBuf>) -> io::Result<PathBuf> {
 pub fn install(agent: &Link, file: &JoinFile) -> io::Result<()> {
     let mut roster = Roster::load(&agent.facts.paths(), false)?;
     let members = Members::new(agent.facts.hostname.clone());
-    let maps = messages::files(&mut roster, members.slots(), FIRST, None);
+    let maps = maps::files(&mut roster, members.slots(), FIRST, None);
     agent.ask(&Request::Claim(roster.identity(FIRST)))?;
     // The stored list never gets the other nodes, since `mos down` cannot log in to them.
     roster.save()?;
@@ -157,34 +149,69 @@ pub fn install(agent: &Link, file: &JoinFile) -> io::Result<()> {
     agent.ask(&Request::Start).map(drop)
 }
 
-impl Access {
-    fn local(agent: &mut Link, options: &Options, events: Sender<Event>) -> io::Result<Access> {
-        let addresses = addresses(&mut agent.facts, options.interfaces.as_ref())?;
-        let (port, sockets) = listen(&addresses, &free_ports(agent, options.port)?)?;
-        let file = JoinFile {
-            addresses,
-            port,
-            home_timeout: options.home_timeout,
-            is_relayed: false,
-            secret: Secret::generate(),
-        };
-        let written = file.write(&file_path(options.file.clone())?)?;
-        install(agent, &file)?;
-        let listener = Listener {
-            paths: agent.facts.paths(),
-            secret: file.secret,
-            events,
-        };
-        listener.start(sockets)?;
-        let join_command = sbatch::join_command(&std::env::current_exe()?, &written.0);
-        let slurm = (options.sbatch.clone()).map(|it| Slurm::new(it, &written.0, &join_command));
-        Ok(Access {
-            join_command,
-            runner: slurm.map(Runner::Local),
-            file: Some(written),
-            relay: None,
-        })
+/// The shell command with which a machine joins.
+pub fn join_command(program: &Path, file: &Path) -> String {
+    let [program, file] = [program, file].map(|it| quoted(&it.into()));
+    format!("{program} up --join {file}")
+}
+
+fn local_access(agent: &mut Link, options: &Options, events: Sender<Event>) -> io::Result<Access> {
+    let addresses = addresses(&mut agent.facts, options.interfaces.as_ref())?;
+    let (port, sockets) = listen(&addresses, &free_ports(agent, options.port)?)?;
+    let file = JoinFile {
+        addresses,
+        port,
+        home_timeout: options.manager.home_timeout,
+        is_relayed: false,
+        secret: Secret::generate(),
+    };
+    let written = file.write(&file_path(options.file.clone())?)?;
+    install(agent, &file)?;
+    let listener = Listener {
+        paths: agent.facts.paths(),
+        secret: file.secret,
+        events,
+    };
+    listener.start(sockets)?;
+    let join_command = join_command(&std::env::current_exe()?, &written.0);
+    let slurm = (options.sbatch.clone()).map(|it| Slurm::new(it, &written.0, &join_command));
+    Ok(Access {
+        join_command,
+        runner: slurm.map(Runner::Local),
+        file: Some(written),
+        relay: None,
+    })
+}
+
+/// Node 1, as its agent manages it.
+struct Installed {
+    agent: Link,
+    roster: Roster,
+}
+
+impl FirstNode for Installed {
+    fn write_maps(&mut self, slots: &[Slot], hub: Option<(Ipv4Addr, Route)>) -> io::Result<()> {
+        let files = maps::files(&mut self.roster, slots, FIRST, hub);
+        self.agent.ask(&Request::Update(files))?;
+        self.agent.ask(&Request::Reload).map(drop)
     }
+
+    fn start_mosd(&self) -> io::Result<()> {
+        self.agent.ask(&Request::Start).map(drop)
+    }
+
+    fn await_jobs(&self) {
+        job::await_jobs(&self.agent);
+    }
+}
+
+fn test(paths: &Paths, node: Ipv4Addr, option: &str) -> io::Result<Option<Lack>> {
+    let migrate = || verify::reach(paths, node).and_then(|()| verify::migration(paths, node));
+    (1..TEST_ATTEMPTS).fold(migrate(), |result, _| result.or_else(|_| migrate()))?;
+    Ok(verify::cpu_lack(paths, node)?.map(|lack| Lack {
+        is_basic: lack == CpuLack::Baseline,
+        advice: lack.advice(option),
+    }))
 }
 
 impl Home {
@@ -194,10 +221,20 @@ impl Home {
         let ((events, received), (notify, started)) = (mpsc::channel(), mpsc::channel());
         let access = match login {
             Some(login) => login.start(&agent, &options, events.clone())?,
-            None => Access::local(&mut agent, &options, events.clone())?,
+            None => local_access(&mut agent, &options, events.clone())?,
         };
         let paths = agent.facts.paths();
-        let manager = Manager::new(options, (agent, access), events.clone(), notify)?;
+        let cluster = manager::Cluster {
+            paths: paths.clone(),
+            hostname: agent.facts.hostname.clone(),
+            first: Box::new(Installed {
+                roster: Roster::load(&paths, false)?,
+                agent,
+            }),
+            test,
+            access,
+        };
+        let manager = Manager::new(options.manager, cluster, events.clone(), notify)?;
         let manager = std::thread::Builder::new().spawn(move || manager.run(&received))?;
         Ok(Home {
             paths,

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::home::{Home, Options};
-use super::manager::INTERRUPTED;
 use super::relay::client::{self, Login};
+use crate::allocations::manager::INTERRUPTED;
 use crate::applets::common::fail;
 use crate::applets::up::link::Link;
 use crate::applets::up::protocol::Request;
@@ -26,10 +26,6 @@ fn lock_file(paths: &Paths) -> PathBuf {
 
 fn log_file(paths: &Paths) -> PathBuf {
     paths.var().join("up.log")
-}
-
-pub fn status_file(paths: &Paths) -> PathBuf {
-    paths.var().join("up.status")
 }
 
 /// The pid of the manager, if it is running.
@@ -118,7 +114,7 @@ fn detach(paths: &Paths) -> io::Result<File> {
 }
 
 fn status(paths: &Paths) -> String {
-    fs::read_to_string(status_file(paths)).unwrap_or_default()
+    fs::read_to_string(joining::status_file(paths)).unwrap_or_default()
 }
 
 /// Logs in to the host of `--via` if the connection is interrupted.

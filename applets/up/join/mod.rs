@@ -1,24 +1,13 @@
 //! Clusters that machines join by connecting to node 1. See `docs/internals/allocations.md`.
 //!
-//! On node 1, `home` writes the join `file` and starts the threads. The `listener` accepts each
-//! `node`'s `channel`. The `manager` tracks the `members` and the `jobs` of `sbatch`, and carries out
-//! what the `policy` decides. Processes without a node are frozen (`waiting`). With `--via`, the
-//! file, the listener and Slurm are on another machine (`relay`).
+//! `home` sets up node 1 and starts its manager ([`crate::allocations`]), which runs in the background
+//! if the cluster is `kept`. Each other machine runs a `node`. With `--via`, nodes connect to a `relay`.
 
-mod channel;
-mod file;
 mod home;
-mod jobs;
 pub(super) mod kept;
-mod listener;
-mod manager;
-mod members;
-mod messages;
+mod maps;
 mod node;
-mod policy;
 pub(super) mod relay;
-mod sbatch;
-mod waiting;
 
 use std::io;
 use std::path::PathBuf;
@@ -28,6 +17,7 @@ use clap::{Arg, ArgAction, ArgGroup, ArgMatches, value_parser};
 
 use super::roster::MAX_NODES;
 use super::{job, job_options};
+use crate::allocations::{manager, sbatch};
 use crate::applets::common::fail;
 use crate::config::outage;
 
@@ -150,16 +140,18 @@ pub fn run(matches: &ArgMatches) -> Option<i32> {
     let options = home::Options {
         sbatch: matches.get_one("sbatch").cloned(),
         via: matches.get_one("via").cloned(),
-        jobs: matches.get_one("jobs").copied(),
-        cpu_hours: matches.get_one("cpu-hours").copied(),
-        idle_timeout: time("idle-timeout", IDLE_TIMEOUT),
-        home_timeout: time("home-timeout", HOME_TIMEOUT),
         file: matches.get_one("listen").cloned(),
         port: matches.get_one("port").copied(),
         interfaces: matches.get_one("interface").cloned(),
-        has_command: words.is_some(),
-        is_portable: portability.is_some_and(|it| it == "--portable"),
-        is_quiet: matches.get_flag("quiet"),
+        manager: manager::Options {
+            jobs: matches.get_one("jobs").copied(),
+            cpu_hours: matches.get_one("cpu-hours").copied(),
+            idle_timeout: time("idle-timeout", IDLE_TIMEOUT),
+            home_timeout: time("home-timeout", HOME_TIMEOUT),
+            has_command: words.is_some(),
+            is_portable: portability.is_some_and(|it| it == "--portable"),
+            is_quiet: matches.get_flag("quiet"),
+        },
     };
     let program = matches.get_one::<std::ffi::OsString>("COMMAND");
     Some(match words.zip(program) {

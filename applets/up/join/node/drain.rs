@@ -3,7 +3,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use crate::applets::up::join::messages::Cause;
+use crate::allocations::messages::Cause;
 use crate::applets::up::link::Link;
 use crate::applets::up::protocol::Request;
 use crate::applets::up::verify::client;

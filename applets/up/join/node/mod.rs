@@ -7,9 +7,10 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::file::JoinFile;
-use super::messages::{self, Action, Cause, Orders, Report, State, Usage};
-use super::{home, policy};
+use super::{home, maps};
+use crate::allocations::file::JoinFile;
+use crate::allocations::messages::{Action, Cause, Orders, Report, State, Usage};
+use crate::allocations::policy;
 use crate::applets::cluster;
 use crate::applets::up::link::Link;
 use crate::applets::up::protocol::{Request, Resources};
@@ -172,7 +173,7 @@ impl<'a> Node<'a> {
         let hub = if self.file.is_relayed { RELAY } else { HOME };
         let route = Route::Tcp(self.session.address());
         let Orders { slots, number, .. } = &self.orders;
-        let files = messages::files(&mut roster, slots, *number, Some((hub, route)));
+        let files = maps::files(&mut roster, slots, *number, Some((hub, route)));
         self.link.ask(&Request::Update(files)).map(drop)
     }
 

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::applets::up::join::channel::{self, Channel};
-use crate::applets::up::join::file::JoinFile;
-use crate::applets::up::join::messages::{Orders, Report, State};
+use crate::allocations::channel::{self, Channel};
+use crate::allocations::file::JoinFile;
+use crate::allocations::messages::{Orders, Report, State};
 use crate::sys::socket;
 use crate::sys::unix::SignalFd;
 

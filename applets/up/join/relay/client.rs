@@ -3,17 +3,18 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, IsTerminal};
-use std::net::{Shutdown, TcpStream};
+use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Sender};
 use std::thread;
 
-use super::{ARGUMENT, FromRelay, Ready, Setup, Stream, ToRelay};
+use super::{ARGUMENT, Ready, Setup};
+use crate::allocations::file::JoinFile;
+use crate::allocations::jobs::Runner;
+use crate::allocations::manager::{Access, Event};
+use crate::allocations::relay::{FromRelay, Relay, State, Stream, ToRelay};
 use crate::applets::common::announce;
-use crate::applets::up::join::file::JoinFile;
-use crate::applets::up::join::home::{self, Access, Options};
-use crate::applets::up::join::jobs::Runner;
-use crate::applets::up::join::manager::Event;
+use crate::applets::up::join::home::{self, Options};
 use crate::applets::up::link::{self, Link, PROGRAM_TIMEOUT};
 use crate::applets::up::protocol::{LIMIT, Request};
 use crate::applets::up::{job, verify};
@@ -32,21 +33,6 @@ pub struct Login {
     host: String,
     session: Session,
     stderr: File,
-}
-
-/// A running relay. It ends when this is dropped.
-pub struct Relay {
-    pub host: String,
-    pub route: Route,
-    pub stream: Arc<Stream>,
-    pub state: State,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum State {
-    Connected,
-    Interrupted,
-    Lost,
 }
 
 fn at(host: &str, error: impl ToString) -> io::Error {
@@ -85,7 +71,7 @@ impl Login {
             file: options.file.clone(),
             ports: home::free_ports(agent, options.port)?,
             interfaces: options.interfaces.clone(),
-            home_timeout: options.home_timeout,
+            home_timeout: options.manager.home_timeout,
             secret: Secret::generate().0,
             token: unix::random_u64(),
         };
@@ -179,16 +165,4 @@ pub fn log_in_again(paths: &Paths) -> io::Result<()> {
         attach::log_in(paths, RELAY, (host, command), io::stdin().is_terminal())?;
     }
     Ok(())
-}
-
-impl Relay {
-    pub fn close(&self) {
-        let _ = self.stream.socket.shutdown(Shutdown::Both);
-    }
-}
-
-impl Drop for Relay {
-    fn drop(&mut self) {
-        self.close();
-    }
 }

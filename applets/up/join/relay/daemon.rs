@@ -10,13 +10,15 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::service::{Hub, Service};
-use super::{Ready, Setup, Stream};
+use super::{Ready, Setup};
+use crate::allocations::channel;
+use crate::allocations::file::{JoinFile, Written};
+use crate::allocations::relay::Stream;
+use crate::allocations::sbatch::Slurm;
 use crate::applets::common::named;
 use crate::applets::up::agent::{self, temporary};
 use crate::applets::up::doubts::quoted;
-use crate::applets::up::join::file::{JoinFile, Written};
-use crate::applets::up::join::sbatch::{self, Slurm};
-use crate::applets::up::join::{channel, home};
+use crate::applets::up::join::home;
 use crate::applets::up::protocol::{Facts, LIMIT};
 use crate::applets::up::{is_program, job};
 use crate::config::{Paths, Secret, host_name};
@@ -91,7 +93,7 @@ fn serve(setup: Setup, mut session: &UnixStream) -> io::Result<()> {
     let written = file.write(&home::file_path(setup.file)?)?;
     let program = std::env::current_exe()?;
     let copy = shared_copy(&program, &written.0)?;
-    let join_command = sbatch::join_command(copy.as_ref().map_or(&program, |it| &it.0), &written.0);
+    let join_command = home::join_command(copy.as_ref().map_or(&program, |it| &it.0), &written.0);
     let slurm = (setup.sbatch).map(|it| Slurm::new(it, &written.0, &join_command));
     let hub = Hub::start(&node.paths, &file)?;
     let root = node.paths.root();

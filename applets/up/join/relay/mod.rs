@@ -8,21 +8,12 @@ pub mod client;
 pub mod daemon;
 mod service;
 
-use std::io;
-use std::net::TcpStream;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::messages::{Orders, Report};
-use super::sbatch::{Call, Reply};
 use crate::applets::up::interface::Interfaces;
-use crate::config::Paths;
-use crate::link::control;
-use crate::sys::outage;
-use crate::wire::frame::write_frame;
 
 /// The only argument of `mos up` on the login node.
 pub const ARGUMENT: &str = "--relay";
@@ -49,60 +40,4 @@ struct Ready {
     root: PathBuf,
     /// Connects a later ssh session to the link process.
     carrier_command: String,
-}
-
-#[derive(Serialize, Deserialize)]
-pub enum ToRelay {
-    /// For this instance. The slots are omitted if they equal the previous ones.
-    Orders(u64, Orders),
-    Slurm(Call),
-    /// This job has ended, and its output is not needed.
-    Forget(String),
-    /// Cancels all jobs, and removes their files.
-    End,
-}
-
-#[derive(Serialize, Deserialize)]
-enum FromRelay {
-    Report(Report),
-    Closed(u64),
-    Slurm(Reply),
-    /// With the result of cancelling the jobs.
-    Ended(Result<(), String>),
-}
-
-/// Either end of the stream. Any thread may send, and one reads.
-pub struct Stream {
-    socket: TcpStream,
-    paths: Paths,
-    sending: Mutex<()>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl Stream {
-    fn new(socket: TcpStream, paths: &Paths, home_timeout: Duration) -> io::Result<Arc<Stream>> {
-        socket.set_nodelay(true)?;
-        outage::limit_backoff(&socket);
-        outage::set_timeout(&socket, outage::at_home(home_timeout))?;
-        Ok(Arc::new(Stream {
-            socket,
-            paths: paths.clone(),
-            sending: Mutex::default(),
-        }))
-    }
-
-    /// The reader notices a failure. This does not block during an outage, because each node and
-    /// Slurm have only one unanswered message.
-    pub fn send(&self, message: &impl Serialize) {
-        let _turn = lock(&self.sending);
-        let _ = write_frame(&mut &self.socket, message);
-    }
-
-    /// That of the other link process, which keeps running when the user stops `mos up`.
-    pub fn silence(&self) -> Duration {
-        control::backlog_at(|| self.paths.clone(), &self.socket).silence
-    }
 }

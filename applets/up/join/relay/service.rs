@@ -8,12 +8,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
-use super::{FromRelay, Stream, ToRelay, lock};
-use crate::applets::up::join::file::{JoinFile, Written};
-use crate::applets::up::join::listener::Listener;
-use crate::applets::up::join::manager::Event;
-use crate::applets::up::join::messages::{Orders, Slot, State};
-use crate::applets::up::join::sbatch::{Reply, Slurm};
+use crate::allocations::file::{JoinFile, Written};
+use crate::allocations::listener::Listener;
+use crate::allocations::manager::Event;
+use crate::allocations::messages::{Orders, Slot, State};
+use crate::allocations::relay::{FromRelay, Stream, ToRelay, lock};
+use crate::allocations::sbatch::{Reply, Slurm};
 use crate::applets::up::protocol::LIMIT;
 use crate::applets::up::roster::FIRST;
 use crate::applets::up::routes::loopback_address;

@@ -6,14 +6,15 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::applets::up::doubts::quoted;
-use crate::applets::up::link::PROGRAM_TIMEOUT;
 use crate::ssh::timed;
 use crate::sys::unix;
 
+/// For one of Slurm's commands.
+pub const TIMEOUT: Duration = Duration::from_secs(75);
 /// Options with which sbatch would not submit one job for mos and return.
 const UNUSABLE: [&str; 6] = ["--wrap", "--array", "-a", "--wait", "-W", "--test-only"];
 /// The lines of a job's output that explain its failure.
@@ -186,12 +187,6 @@ impl Slurm {
     }
 }
 
-/// The shell command with which a machine joins.
-pub fn join_command(program: &Path, file: &Path) -> String {
-    let [program, file] = [program, file].map(|it| quoted(&it.into()));
-    format!("{program} up --join {file}")
-}
-
 fn parse_listed(line: &str) -> Option<Listed> {
     let [id, state, cpus, nodes, start, reason] = Vec::from_iter(line.trim().splitn(6, '|'))[..]
     else {
@@ -211,7 +206,7 @@ fn parse_listed(line: &str) -> Option<Listed> {
 
 fn run(command: &mut Command) -> io::Result<String> {
     let name = command.get_program().display().to_string();
-    let output = timed::output(command, PROGRAM_TIMEOUT)
+    let output = timed::output(command, TIMEOUT)
         .map_err(|error| io::Error::other(Error::Spawn(name.clone(), error)))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into());

@@ -5,8 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use super::messages::{Action, Cause, Orders, Report, Slot, State};
-use crate::applets::up::roster::{FIRST, MAX_NODES};
-use crate::applets::up::routes::loopback_address;
+use crate::config::joining::{FIRST, MAX_NODES, loopback_address};
 
 /// A node whose connection was closed makes a new one within this time, if it still runs.
 const RECONNECT_TIME: Duration = Duration::from_secs(8);

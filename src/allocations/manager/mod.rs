@@ -1,5 +1,6 @@
 //! The thread of node 1 that admits nodes and carries out the policy. The others send it [`Event`]s.
 
+mod cluster;
 mod nodes;
 mod relayed;
 mod status;
@@ -9,19 +10,15 @@ use std::sync::mpsc::{Receiver, Sender};
 use std::time::{Duration, Instant};
 
 use super::file::Written;
-use super::home::{Access, Options};
 use super::jobs::{Jobs, News};
 use super::members::{Member, Members, Stage};
 use super::messages::{Action, Cause, Orders, Report};
 use super::policy::{self, Deadline, Failure, Halt, Limits, Policy, View};
-use super::relay::client::{Relay, State};
+use super::relay::{Relay, State};
 use super::sbatch::Reply;
 use super::waiting::{self, Demand, Server};
-use crate::applets::up::job;
-use crate::applets::up::link::Link;
-use crate::applets::up::roster::Roster;
-use crate::applets::up::verify::CpuLack;
 use crate::config::{Paths, joining, save};
+pub use cluster::{Access, Cluster, FirstNode, Lack, Options, Test};
 pub use relayed::INTERRUPTED;
 use status::Status;
 
@@ -36,7 +33,7 @@ pub enum Event {
     Report(Report, Sender<Orders>),
     /// The connection of this instance was closed.
     Closed(u64),
-    Tested(u64, io::Result<Option<CpuLack>>),
+    Tested(u64, io::Result<Option<Lack>>),
     Slurm(Reply),
     Demand(Demand),
     /// The stream between node 1 and the relay has ended, in order or with this error.
@@ -47,9 +44,9 @@ pub enum Event {
 pub struct Manager {
     options: Options,
     paths: Paths,
-    /// That of node 1, until the cluster ends.
-    agent: Option<Link>,
-    roster: Roster,
+    /// Until the cluster ends.
+    first: Option<Box<dyn FirstNode>>,
+    test: Test,
     join_command: String,
     file: Option<Written>,
     relay: Option<Relay>,
@@ -71,12 +68,12 @@ pub struct Manager {
 impl Manager {
     pub fn new(
         options: Options,
-        (agent, access): (Link, Access),
+        cluster: Cluster,
         events: Sender<Event>,
         started: Sender<io::Result<()>>,
     ) -> io::Result<Manager> {
-        let paths = agent.facts.paths();
-        let (roster, slurm) = (Roster::load(&paths, false)?, access.runner);
+        let (paths, access) = (cluster.paths, cluster.access);
+        let slurm = access.runner;
         let limits = Limits {
             jobs: slurm
                 .as_ref()
@@ -85,13 +82,14 @@ impl Manager {
             idle_s: options.idle_timeout.as_secs_f64(),
         };
         Ok(Manager {
-            members: Members::new(agent.facts.hostname.clone()),
+            members: Members::new(cluster.hostname),
             join_command: access.join_command,
             jobs: slurm.map(|it| Jobs::new(it, events.clone())),
             policy: Policy::new(limits),
             waiting: waiting::start(&paths, options.has_command, events.clone())?,
             status: Status::new(&paths),
-            agent: Some(agent),
+            first: Some(cluster.first),
+            test: cluster.test,
             file: access.file,
             relay: access.relay,
             started: Some(started),
@@ -101,7 +99,6 @@ impl Manager {
             stops_at: None,
             options,
             paths,
-            roster,
             events,
         })
     }
@@ -239,12 +236,12 @@ impl Manager {
             true => (Action::Exit(None), EXIT_TIMEOUT),
             false => (Action::Drain(Cause::ClusterEnds), DRAIN_TIMEOUT),
         };
-        if let Some(agent) = self.agent.as_ref().filter(|_| self.options.has_command) {
-            job::await_jobs(agent);
+        if let Some(first) = self.first.as_ref().filter(|_| self.options.has_command) {
+            first.await_jobs();
         }
         // A temporary node 1 ends first, so that it does not report the others as lost. But a relay
         // is reached through its link process.
-        self.agent.take_if(|_| self.relay.is_none());
+        self.first.take_if(|_| self.relay.is_none());
         for member in self.members.all.values_mut() {
             member.action = action.clone();
         }

@@ -4,10 +4,8 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use super::{Event, INTERVAL, Manager};
-use crate::applets::up::join::relay::ToRelay;
-use crate::applets::up::join::relay::client::State;
-use crate::applets::up::link::PROGRAM_TIMEOUT;
-use crate::applets::up::verify;
+use crate::allocations::relay::{State, ToRelay};
+use crate::allocations::{mosd, sbatch};
 use crate::config::links::Route;
 
 /// A longer silence is reported, and the end of the cluster does not wait for it.
@@ -77,7 +75,7 @@ impl Manager {
 
     /// Whether the end of the relay would cut off the guests of a kept cluster.
     pub(super) fn is_relay_needed(&self) -> bool {
-        self.relay.is_some() && !self.options.has_command && verify::client(&self.paths).is_ok()
+        self.relay.is_some() && !self.options.has_command && mosd::client(&self.paths).is_ok()
     }
 
     /// Has the relay cancel all jobs and exit.
@@ -86,7 +84,7 @@ impl Manager {
             return;
         };
         relay.stream.send(&ToRelay::End);
-        let deadline = Instant::now() + PROGRAM_TIMEOUT;
+        let deadline = Instant::now() + sbatch::TIMEOUT;
         let result = loop {
             if let Ok(Event::RelayEnded(result)) = events.recv_timeout(INTERVAL) {
                 break result;

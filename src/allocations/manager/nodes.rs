@@ -1,30 +1,17 @@
 //! How the manager admits, tests and removes nodes.
 
 use std::io;
-use std::net::Ipv4Addr;
 use std::time::Instant;
 
 use super::status::count;
-use super::{Event, Manager};
-use crate::applets::cluster;
-use crate::applets::up::join::members::{Member, Stage};
-use crate::applets::up::join::messages::{self, Action, Orders, Report, State};
-use crate::applets::up::join::policy::Failure;
-use crate::applets::up::protocol::Request;
-use crate::applets::up::roster::{FIRST, MAX_NODES};
-use crate::applets::up::verify::{self, CpuLack};
-use crate::config::joining::RELAY;
-use crate::config::{MosrunConf, Paths};
+use super::{Event, Lack, Manager};
+use crate::allocations::members::{Member, Stage};
+use crate::allocations::messages::{Action, Orders, Report, State};
+use crate::allocations::mosd;
+use crate::allocations::policy::Failure;
+use crate::config::MosrunConf;
+use crate::config::joining::{MAX_NODES, RELAY};
 use crate::link::control;
-
-/// A test can fail because another node joins, which restarts gossip.
-const TEST_ATTEMPTS: usize = 4;
-
-fn test(paths: &Paths, node: Ipv4Addr) -> io::Result<Option<CpuLack>> {
-    let migrate = || verify::reach(paths, node).and_then(|()| verify::migration(paths, node));
-    (1..TEST_ATTEMPTS).fold(migrate(), |result, _| result.or_else(|_| migrate()))?;
-    verify::cpu_lack(paths, node)
-}
 
 impl Manager {
     pub(super) fn on_report(&mut self, report: Report) -> Orders {
@@ -81,10 +68,8 @@ impl Manager {
 
     pub(super) fn write_maps(&mut self) -> io::Result<()> {
         let hub = self.relay.as_ref().map(|it| (RELAY, it.route.clone()));
-        let files = messages::files(&mut self.roster, self.members.slots(), FIRST, hub);
-        let agent = self.agent.as_ref().ok_or(io::ErrorKind::NotConnected)?;
-        agent.ask(&Request::Update(files))?;
-        agent.ask(&Request::Reload).map(drop)
+        let first = self.first.as_mut().ok_or(io::ErrorKind::NotConnected)?;
+        first.write_maps(self.members.slots(), hub)
     }
 
     fn begin_test(&mut self, instance: u64) {
@@ -92,14 +77,20 @@ impl Manager {
             && member.stage == Stage::Starting
         {
             let (paths, node, events) = (self.paths.clone(), member.address(), self.events.clone());
-            let run = move || drop(events.send(Event::Tested(instance, test(&paths, node))));
+            let option = match self.options.has_command {
+                true => "mos up --portable",
+                false => "mosrun --portable",
+            };
+            let test = self.test;
+            let run =
+                move || drop(events.send(Event::Tested(instance, test(&paths, node, option))));
             if std::thread::Builder::new().spawn(run).is_ok() {
                 member.stage = Stage::Testing;
             }
         }
     }
 
-    pub(super) fn on_tested(&mut self, instance: u64, result: io::Result<Option<CpuLack>>) {
+    pub(super) fn on_tested(&mut self, instance: u64, result: io::Result<Option<Lack>>) {
         let Some(member) = self
             .members
             .all
@@ -112,26 +103,22 @@ impl Manager {
         let (conf, _) = MosrunConf::read_valid(&self.paths.mosrun());
         let is_portable = self.options.is_portable || conf.portable;
         let result = result.map(|lack| lack.filter(|_| !is_portable));
-        let option = match self.options.has_command {
-            true => "mos up --portable",
-            false => "mosrun --portable",
-        };
-        let advice = |lack: CpuLack| {
-            let advice = lack.advice(option);
+        let advice = |lack: &Lack| {
+            let advice = &lack.advice;
             format!("{advice}; or request other nodes, as with sbatch's --constraint")
         };
         let rejection = match result {
-            Ok(Some(lack @ CpuLack::Baseline)) if self.options.has_command => {
+            Ok(Some(lack)) if lack.is_basic && self.options.has_command => {
                 if self.started.is_some() {
-                    self.give_up(&format!("{label}: {}", advice(lack)));
+                    self.give_up(&format!("{label}: {}", advice(&lack)));
                 }
-                Some(advice(lack))
+                Some(advice(&lack))
             }
             Ok(lack) => {
                 let cpus = count(cpus.into(), "CPU", "CPUs");
                 self.status.note(&format!("{label} has joined with {cpus}"));
                 if let Some(lack) = lack {
-                    self.status.warn(&format!("{label}: {}", advice(lack)));
+                    self.status.warn(&format!("{label}: {}", advice(&lack)));
                 }
                 None
             }
@@ -182,8 +169,7 @@ impl Manager {
         for (instance, address) in
             Vec::from_iter(suspects.map(|it| (it.report.instance, it.address())))
         {
-            let status = verify::client(&self.paths).and_then(|mut it| cluster::status(&mut it));
-            if status.is_ok_and(|it| !it.nodes.iter().any(|it| it.address == address && it.alive)) {
+            if mosd::is_alive(&self.paths, address).is_ok_and(|it| !it) {
                 self.remove(instance, Err("was lost".into()), true);
             }
         }
@@ -191,11 +177,11 @@ impl Manager {
 
     /// Processes outlive mosd, but no node can drain without it.
     pub(super) fn revive_mosd(&mut self) {
-        let has_died = verify::client(&self.paths)
+        let has_died = mosd::client(&self.paths)
             .is_err_and(|it| it.kind() == io::ErrorKind::ConnectionRefused);
-        if let Some(agent) = self.agent.as_ref().filter(|_| has_died) {
-            self.status.warn(&match agent.ask(&Request::Start) {
-                Ok(_) => "mosd had died, and was restarted".into(),
+        if let Some(first) = self.first.as_ref().filter(|_| has_died) {
+            self.status.warn(&match first.start_mosd() {
+                Ok(()) => "mosd had died, and was restarted".into(),
                 Err(why) => format!("mosd has died, and cannot be restarted: {why}"),
             });
         }

@@ -3,10 +3,9 @@
 use std::path::PathBuf;
 
 use super::Manager;
-use crate::applets::up::join::kept;
-use crate::applets::up::join::policy::{Halt, Node};
-use crate::applets::up::join::relay::client::State;
-use crate::config::{Paths, save};
+use crate::allocations::policy::{Halt, Node};
+use crate::allocations::relay::State;
+use crate::config::{Paths, joining, save};
 
 pub struct Status {
     file: PathBuf,
@@ -21,7 +20,7 @@ pub struct Status {
 impl Status {
     pub fn new(paths: &Paths) -> Status {
         Status {
-            file: kept::status_file(paths),
+            file: joining::status_file(paths),
             is_quiet: false,
             saved: String::new(),
             shown: Default::default(),

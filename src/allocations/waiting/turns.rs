@@ -89,7 +89,7 @@ impl Turns {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::applets::up::join::messages::Usage;
+    use crate::allocations::messages::Usage;
 
     const NODE: Ipv4Addr = Ipv4Addr::LOCALHOST;
 

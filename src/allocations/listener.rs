@@ -94,7 +94,7 @@ impl Listener {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::applets::up::join::messages::{Orders, Slot};
+    use crate::allocations::messages::{Orders, Slot};
 
     #[test]
     fn unchanged_slots_are_not_repeated() {

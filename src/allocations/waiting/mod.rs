@@ -23,12 +23,11 @@ use rustix::fs::{FlockOperation, flock};
 
 use super::manager::Event;
 use super::messages::Usage;
-use crate::applets::cluster;
-use crate::applets::up::verify::client;
+use super::mosd;
 use crate::config::{Paths, joining};
 use crate::sys::unix::{self, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM};
 use crate::sys::{abi, procfs, room};
-use crate::wire::control::{FromMosd, Frozen, Place, ProcInfo, Target, ToMosd};
+use crate::wire::control::{Frozen, Place, ProcInfo, Target};
 use orders::{Failure, Order};
 use process::{Process, Wait};
 use reservations::Reservations;
@@ -186,12 +185,7 @@ impl Waiting {
     }
 
     fn list(&mut self) -> io::Result<Vec<ProcInfo>> {
-        let (local, guests) = (true, false);
-        let FromMosd::Procs { procs, .. } =
-            client(&self.paths)?.ask(&ToMosd::List { local, guests })?
-        else {
-            return Err(cluster::unexpected());
-        };
+        let procs = mosd::processes(&self.paths)?;
         // A list omits the processes of a warden that is restarting.
         let listed = BTreeSet::from_iter(procs.iter().map(|it| it.pid));
         let is_frozen = |pid, it: &Process| it.wait.is_some() && procfs::stat(pid).is_ok();

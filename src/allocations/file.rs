@@ -8,7 +8,6 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::applets::common::named;
 use crate::config::Secret;
 use crate::ssh::build_id;
 
@@ -28,6 +27,12 @@ enum Error {
     Exists,
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+impl Error {
+    fn at(&self, path: &Path) -> io::Error {
+        io::Error::other(format!("{}: {self}", path.display()))
+    }
 }
 
 #[derive(Clone)]
@@ -67,7 +72,7 @@ impl JoinFile {
                 _ => Err(Error::OtherBuild),
             }
         };
-        read().map_err(|error| named(path, io::Error::other(error)))
+        read().map_err(|error: Error| error.at(path))
     }
 
     /// Also returns the build.
@@ -122,6 +127,6 @@ impl JoinFile {
             file.sync_all()?;
             Ok(written)
         };
-        write().map_err(|error| named(path, io::Error::other(error)))
+        write().map_err(|error: Error| error.at(path))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use crate::applets::up::verify::client;
+use crate::allocations::mosd::client;
 use crate::config::Paths;
 use crate::wire::control::{FromMosd, Outcome, Target, ToMosd};
 
