@@ -6,13 +6,16 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use super::lines::{data_lines, read_text};
-use super::{ConfigError, Paths, host_label};
+use super::{ConfigError, Paths, host_label, joining};
 use crate::sys::outage::NETWORK_TIMEOUT;
 use crate::sys::timeout::scaled;
 
 const DEFAULT: Duration = Duration::from_secs(40 * 60);
 /// The kernel's limit is 24 days.
 const MAX_SECONDS: u64 = 480 * 3600;
+/// The default in a cluster that machines join. Its manager decides when a node is lost, and a
+/// scheduler may suspend one for any time.
+pub(crate) const UNLIMITED: Duration = Duration::from_secs(MAX_SECONDS);
 
 pub(super) fn file(paths: &Paths) -> PathBuf {
     paths.etc().join("outage-timeout")
@@ -21,7 +24,10 @@ pub(super) fn file(paths: &Paths) -> PathBuf {
 /// The result is never less than the network timeout.
 pub(crate) fn read(paths: &Paths) -> Result<Duration, ConfigError> {
     let file = file(paths);
-    let timeout = parse(&read_text(&file)?.unwrap_or_default(), &file)?;
+    let timeout = match read_text(&file)? {
+        None if joining::planned_cpus(paths).is_some() => UNLIMITED,
+        text => parse(&text.unwrap_or_default(), &file)?,
+    };
     Ok(timeout.max(scaled(NETWORK_TIMEOUT)))
 }
 
@@ -36,15 +42,23 @@ pub(crate) fn timeout() -> Duration {
     *TIMEOUT
 }
 
+/// How long a process waits for memory, of which no manager knows.
+pub(crate) fn timeout_for_room() -> Duration {
+    match timeout() {
+        UNLIMITED if !file(&Paths::from_env()).exists() => DEFAULT,
+        timeout => timeout,
+    }
+}
+
 /// What a user is told when `node` becomes unreachable.
 pub(crate) fn notice(node: impl Into<IpAddr>) -> String {
     let node = label(node.into());
-    format!("{node} is unreachable; waiting up to {} for it", limit())
+    format!("{node} is unreachable; waiting{} for it", limit())
 }
 
 /// The same if only its kernel answers. `has_limit` means that the timeout applies.
 pub(crate) fn silence_notice(node: Ipv4Addr, has_limit: bool) -> String {
-    let limit = has_limit.then(|| format!(" up to {}", limit()));
+    let limit = has_limit.then(limit);
     format!(
         "{} does not respond; processes that cannot continue elsewhere wait{} for it",
         host_label(node),
@@ -61,8 +75,9 @@ pub(crate) fn label(node: IpAddr) -> String {
 
 fn limit() -> String {
     match timeout().as_secs() {
-        seconds @ ..120 => format!("{seconds} seconds"),
-        seconds => format!("{} minutes", seconds / 60),
+        MAX_SECONDS => String::new(),
+        seconds @ ..120 => format!(" up to {seconds} seconds"),
+        seconds => format!(" up to {} minutes", seconds / 60),
     }
 }
 

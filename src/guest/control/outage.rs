@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::config::{Paths, joining};
 use crate::guest::control::{Control, ControlEvent};
 use crate::sys::timeout::scaled;
 use crate::sys::watchdog;
@@ -109,14 +110,15 @@ impl Control {
         self.leases == Leases::Expired && !self.stopped
     }
 
-    /// mosd repeats its request until the guest is gone.
+    /// mosd repeats its request until the guest is gone. A node that has joined its cluster waits for
+    /// the home timeout, and then ends its guests itself.
     pub(super) fn on_eviction(&mut self) {
-        if watchdog::is_home_unreachable() {
+        if !watchdog::is_home_unreachable() {
+            self.events.push_back(ControlEvent::Evacuate);
+        } else if joining::planned_cpus(&Paths::from_env()).is_none() {
             let (pid, home) = (self.home.pid, self.home.node);
             log::warn!("process {pid} killed: it is evicted, and its home {home} is unreachable");
             watchdog::abandon_all();
-        } else {
-            self.events.push_back(ControlEvent::Evacuate);
         }
     }
 

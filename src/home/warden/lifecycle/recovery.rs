@@ -81,7 +81,7 @@ impl Warden {
                 needs_mb: (protection.size >> 20).max(process.settings().needmem.into()),
             };
             self.recoveries
-                .begin(pid, loss, now, config::outage::timeout())?;
+                .begin(pid, loss, now, config::outage::timeout_for_room())?;
         }
         // A host cannot reuse the deputy's stale pages.
         let room_mb = match protection.has_task_log {

@@ -189,7 +189,7 @@ impl Warden {
                 .sum(),
             is_busy: promised > 0 || nodes::own_load().is_some_and(|it| it.running() >= 50),
         };
-        let timeout = config::outage::timeout();
+        let timeout = config::outage::timeout_for_room();
         let at_present = Demand { peak: 0, ..demand }.needed(resident(pid));
         match self.returns.review((pid, demand), &shortage, timeout, now) {
             // The node's share may not be enforced at all, and a peak may not recur.
