@@ -75,6 +75,19 @@ pub fn count(needs_mb: Option<u32>, portable: Option<bool>) -> io::Result<Cpus> 
     })
 }
 
+/// Waits until Slurm has granted the first job of `mos up --sbatch`. A pool keeps its size for good.
+pub fn await_size() {
+    let paths = Paths::from_env();
+    if joining::is_size_unknown(&paths) {
+        eprintln!(
+            "mosrun: waiting for the first job, whose CPUs size the pools; --workers=N starts at once"
+        );
+    }
+    while joining::is_size_unknown(&paths) {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+    }
+}
+
 /// The count in a cluster that machines join. Those to come are taken to be like the present ones.
 fn as_planned(present: Cpus, planned: u32) -> Cpus {
     let remote = match (planned, present.remote + present.without_memory) {

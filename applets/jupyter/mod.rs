@@ -16,8 +16,6 @@ use crate::sys::launch::{exec, plain, set_variable};
 use crate::wire::client::Client;
 
 const NAME: &str = "mos jupyter";
-/// Tells the hook that it is in a kernel, and the path of this binary.
-const KERNEL: &str = "MOS_KERNEL";
 /// Tells the hook why the kernel does not run under mosrun.
 const FAILURE: &str = "MOS_KERNEL_FAILURE";
 
@@ -109,7 +107,7 @@ fn install(mos: OsString, matches: &ArgMatches) -> (OsString, io::Error) {
 
 /// Becomes the kernel, so that Jupyter's signals reach it. Returns as [`install`] does.
 fn start(mos: &OsStr, matches: &ArgMatches, kernel: Vec<OsString>) -> (OsString, io::Error) {
-    set_variable(KERNEL, Some(mos));
+    set_variable(workers::KERNEL, Some(mos));
     // Jupyter itself may run in a job.
     workers::forget_count();
     let failure = match Client::connect(&Paths::from_env()).map(drop) {

@@ -32,6 +32,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::allocations::slurm::{CANCEL_ARGUMENT, cancel_later};
 use crate::config::temporary::AGENT_ARGUMENTS;
 use crate::config::{self, Paths};
 use crate::ssh;
@@ -270,6 +271,13 @@ pub fn run_up(args: &[OsString]) -> i32 {
     }
     if matches!(args, [_, only] if only == join::relay::ARGUMENT) {
         return join::relay::daemon::run().map_or_else(|error| fail("mos up", error), |()| 0);
+    }
+    if let [_, first, mark, clusters, spared] = args
+        && first == CANCEL_ARGUMENT
+    {
+        let [mark, clusters, spared] = [mark, clusters, spared].map(|it| it.to_string_lossy());
+        let cancelled = cancel_later(&mark, &clusters, &spared);
+        return cancelled.map_or_else(|error| fail("mos up", error), |()| 0);
     }
     let ambiguous = host_after_options(args);
     let command = match ambiguous {

@@ -1,6 +1,7 @@
 //! Reads the Slurm allocation of this process, and starts job steps in it.
 
 pub(super) mod forward;
+pub(super) mod preemption;
 
 use std::env;
 use std::io::{self, IsTerminal};
@@ -14,6 +15,8 @@ use crate::config::temporary::SLURM_JOB_ID as JOB_ID;
 use crate::ssh::timed;
 use crate::sys::launch::set_variable;
 
+/// For an answer of the controller that a node can do without.
+const PROMPT_TIMEOUT: Duration = Duration::from_secs(3);
 const CPUS: &str = "SLURM_JOB_CPUS_PER_NODE";
 /// The prefix under which the job's variables are passed through srun.
 const SAVED: &str = "MOS_SAVED_";
@@ -110,31 +113,62 @@ impl Allocation {
 /// What the job of this process has on this machine.
 pub struct Share {
     pub job: String,
-    pub resources: Resources,
+    /// This machine's name in Slurm.
+    pub node: String,
+    pub resources: Option<Resources>,
     pub elapsed: Duration,
     pub time_limit: Option<Duration>,
 }
 
 impl Share {
-    /// `None` outside a job, and on a machine that is not one of its nodes.
-    pub fn read() -> io::Result<Option<Share>> {
-        let (Ok(id), Ok(own)) = (env::var(JOB_ID), env::var("SLURMD_NODENAME")) else {
-            return Ok(None);
+    /// `None` outside a job, and on a machine that is not one of its nodes. The job's variables
+    /// stand in for scontrol if that is missing or fails. `is_submitted`: node 1 knows the time
+    /// limit, so a slow controller is not awaited.
+    pub fn read(is_submitted: bool) -> Option<Share> {
+        let (id, own) = (env::var(JOB_ID).ok()?, env::var("SLURMD_NODENAME").ok()?);
+        let limit = if is_submitted {
+            PROMPT_TIMEOUT
+        } else {
+            PROGRAM_TIMEOUT
         };
         let read = || {
-            let details = scontrol(&["--details", "show", "job", &id])?;
+            let details = scontrol_within(&["--details", "show", "job", &id], limit)?;
             let job = running_job(&details, &id)?;
             let time = |key| field(job, key).and_then(parse_time);
             let host = read_hosts(job)?.into_iter().find(|it| it.name == own);
             Ok::<_, Error>(host.map(|host| Share {
                 job: id.clone(),
-                resources: host.resources,
+                node: host.name,
+                resources: Some(host.resources),
                 elapsed: time("RunTime=").unwrap_or_default(),
                 time_limit: time("TimeLimit="),
             }))
         };
-        read().map_err(io::Error::other)
+        read().unwrap_or_else(|why| {
+            if !is_submitted {
+                eprintln!("mos up: warning: the time limit of job {id} is unknown: {why}");
+            }
+            Some(Share {
+                job: id,
+                node: own,
+                resources: resources_of(|name| env::var(name).ok()?.parse().ok()),
+                elapsed: Duration::ZERO,
+                time_limit: None,
+            })
+        })
     }
+}
+
+/// What the numeric variables of a job say of this machine.
+fn resources_of(variable: impl Fn(&str) -> Option<u32>) -> Option<Resources> {
+    let cpus = variable("SLURM_CPUS_ON_NODE")?;
+    let of_cpus = || variable("SLURM_MEM_PER_CPU")?.checked_mul(cpus);
+    Some(Resources {
+        cpus: cpus.try_into().ok()?,
+        memory_mb: variable("SLURM_MEM_PER_NODE")
+            .or_else(of_cpus)
+            .filter(|it| *it > 1),
+    })
 }
 
 /// Parses `[DAYS-]HOURS:MINUTES:SECONDS`.
@@ -251,8 +285,12 @@ fn read_hosts(job: &str) -> Result<Vec<Host>, Error> {
 }
 
 fn scontrol(args: &[&str]) -> Result<String, Error> {
-    let run = || timed::output(Command::new("scontrol").args(args), PROGRAM_TIMEOUT);
-    let output = report_delay(&|| waiting_for("mos up", "scontrol"), run);
+    let run = || scontrol_within(args, PROGRAM_TIMEOUT);
+    report_delay(&|| waiting_for("mos up", "scontrol"), run)
+}
+
+fn scontrol_within(args: &[&str], limit: Duration) -> Result<String, Error> {
+    let output = timed::output(Command::new("scontrol").args(args), limit);
     let output = output.map_err(|error| Error::Spawn("scontrol", error))?;
     match output.status.success() {
         true => Ok(String::from_utf8_lossy(&output.stdout).into()),
@@ -319,6 +357,18 @@ mod tests {
         for text in ["", "4(x2", "4,", "x", "1(x99999999999)"] {
             assert_eq!(parse_counts(text), None, "{text}");
         }
+    }
+
+    #[test]
+    fn variables_give_the_memory_for_each_cpu_or_for_all() {
+        let memory = |name, megabytes| {
+            let variables = [("SLURM_CPUS_ON_NODE", 4), (name, megabytes)];
+            let value = |name: &str| Some(variables.iter().find(|it| it.0 == name)?.1);
+            resources_of(value).unwrap().memory_mb
+        };
+        assert_eq!(memory("SLURM_MEM_PER_CPU", 500), Some(2000));
+        assert_eq!(memory("SLURM_MEM_PER_NODE", 500), Some(500));
+        assert_eq!(memory("SLURM_MEM_PER_NODE", 0), None);
     }
 
     #[test]

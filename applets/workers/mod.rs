@@ -47,6 +47,8 @@ const IN_WORKER: &str = "MOS_IN_WORKER";
 const HOME_CPUS: &str = "MOS_HOME_CPUS";
 /// The default size of new pools. It exceeds the job's count if a notebook's cluster has grown.
 const POOL_SIZE: &str = "MOS_POOL_SIZE";
+/// Tells the hook that it is in a Jupyter kernel, and the path of this binary.
+pub(super) const KERNEL: &str = "MOS_KERNEL";
 
 /// R's future package takes the least of several counts. This list omits those of the local machine.
 const R_METHODS: (&str, &str) = (
@@ -67,6 +69,10 @@ impl Workers {
         let count = match (self, inherited()) {
             (Workers::Exactly(count), _) | (_, Some(count)) => count,
             (Workers::OnePerCpu, None) => {
+                // Jupyter would give up on the kernel, which counts again for each pool.
+                if env::var_os(KERNEL).is_none() {
+                    nproc::await_size();
+                }
                 let total = nproc::count(needs_mb, portable)?.total();
                 NonZeroU32::new(total).unwrap_or(NonZeroU32::MIN)
             }

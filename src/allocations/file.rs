@@ -75,6 +75,14 @@ impl JoinFile {
         read().map_err(|error: Error| error.at(path))
     }
 
+    /// The binary beside the file, if only that one accepts it.
+    pub fn other_program(path: &Path) -> Option<PathBuf> {
+        let text = io::read_to_string(File::open(path).ok()?.take(MAX_LEN)).ok()?;
+        // The other lines may differ between builds.
+        let build = text.lines().find_map(|it| it.strip_prefix("build "))?;
+        super::program::find(path, build).filter(|_| build_id().is_ok_and(|it| it != build))
+    }
+
     /// Also returns the build.
     fn parse(text: &str) -> Option<(&str, JoinFile)> {
         let values = |key: &'static str| {

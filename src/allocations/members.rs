@@ -10,7 +10,7 @@ use crate::config::joining::{FIRST, MAX_NODES, loopback_address};
 /// A node whose connection was closed makes a new one within this time, if it still runs.
 const RECONNECT_TIME: Duration = Duration::from_secs(8);
 /// A node that is silent for longer gets no further processes.
-const MAX_SILENCE: Duration = Duration::from_secs(15);
+pub const MAX_SILENCE: Duration = Duration::from_secs(15);
 /// The other nodes must see that a number is free, in order to close their links to it.
 const REUSE_AFTER: Duration = Duration::from_secs(5);
 /// Slurm enforces time limits late, and then allows some time for SIGTERM.
@@ -44,18 +44,23 @@ impl Member {
     }
 
     pub fn takes_guests(&self) -> bool {
-        matches!(self.stage, Stage::Usable(_))
-            && !self.is_leaving()
-            && self.reported_at.elapsed() < MAX_SILENCE
+        matches!(self.stage, Stage::Usable(_)) && !self.is_leaving() && !self.is_silent()
     }
 
     /// Whether it must have ended, unless mosd still hears from it.
     pub fn seems_lost(&self, home_timeout: Duration) -> bool {
         let overdue = self.report.time_left.map(|it| it + OVERTIME);
         let limit = (home_timeout + MAX_SILENCE).min(overdue.unwrap_or(Duration::MAX));
-        self.closed_at
-            .is_some_and(|it| it.elapsed() > RECONNECT_TIME)
-            || self.reported_at.elapsed() > limit
+        self.has_exited() || self.reported_at.elapsed() > limit
+    }
+
+    /// Whether its process has closed the connection, and not made a new one.
+    pub fn has_exited(&self) -> bool {
+        (self.closed_at).is_some_and(|it| it.elapsed() > RECONNECT_TIME)
+    }
+
+    pub fn is_silent(&self) -> bool {
+        self.reported_at.elapsed() >= MAX_SILENCE
     }
 
     /// An order to leave is not taken back, except that for an idle node.
@@ -154,6 +159,7 @@ impl Members {
             number: member.number,
             slots: self.slots.clone(),
             action: member.action.clone(),
+            time_left: member.report.time_left,
             has_others: others.any(|it| !it.is_leaving()),
         })
     }

@@ -77,6 +77,8 @@ pub struct Orders {
     pub action: Action,
     /// Another node takes guests, or soon will.
     pub has_others: bool,
+    /// What Slurm says of a submitted job. It replaces the time that the node has reported.
+    pub time_left: Option<Duration>,
 }
 
 impl Orders {
@@ -86,6 +88,7 @@ impl Orders {
             slots: Vec::new(),
             action: Action::Exit(error),
             has_others: false,
+            time_left: None,
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::messages::{Orders, Report};
-use super::sbatch::{Call, Reply};
+use super::policy::calls::{Call, Reply};
 use crate::config::Paths;
 use crate::config::links::Route;
 use crate::link::control;
@@ -20,8 +20,6 @@ pub enum ToRelay {
     /// For this instance. The slots are omitted if they equal the previous ones.
     Orders(u64, Orders),
     Slurm(Call),
-    /// This job has ended, and its output is not needed.
-    Forget(String),
     /// Cancels all jobs, and removes their files.
     End,
 }

@@ -2,6 +2,7 @@
 //! `--listen`). Its node 1 is usually a login node, where programs should not compute.
 
 use std::fs::File;
+use std::io;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
@@ -46,9 +47,34 @@ pub(crate) fn thaw_lock(paths: &Paths) -> PathBuf {
     paths.var().join("up.thaws")
 }
 
+/// Exists while failures have stopped the manager's submissions. Its removal resumes them.
+pub(crate) fn halt_file(paths: &Paths) -> PathBuf {
+    paths.var().join("up.halted")
+}
+
+fn size_lock(paths: &Paths) -> PathBuf {
+    paths.var().join("up.sizes")
+}
+
+/// Marks [`planned_cpus`] as a guess, until the result is closed.
+pub(crate) fn lock_size(paths: &Paths) -> io::Result<File> {
+    let file = File::create(size_lock(paths))?;
+    flock(&file, FlockOperation::LockExclusive)?;
+    Ok(file)
+}
+
+/// Whether no job has been granted yet. Slurm may give one more CPUs than were requested.
+pub(crate) fn is_size_unknown(paths: &Paths) -> bool {
+    is_locked(size_lock(paths))
+}
+
 pub(crate) fn is_thawing(paths: &Paths) -> bool {
+    is_locked(thaw_lock(paths))
+}
+
+fn is_locked(path: PathBuf) -> bool {
     let test = |file| flock(file, FlockOperation::NonBlockingLockShared);
-    File::open(thaw_lock(paths)).is_ok_and(|it| test(it) == Err(Errno::WOULDBLOCK))
+    File::open(path).is_ok_and(|it| test(it) == Err(Errno::WOULDBLOCK))
 }
 
 #[cfg(test)]

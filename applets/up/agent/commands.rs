@@ -27,8 +27,10 @@ pub fn install(scope: Scope, paths: &Paths, manifest: &mut Manifest) -> io::Resu
     let bin = paths.root().join("bin");
     manifest.add(&bin)?;
     fs::create_dir_all(&bin).map_err(|error| named(&bin, error))?;
-    if scope == Scope::Temporary {
-        return install::links(&std::env::current_exe()?, &bin).map(|_| bin);
+    let own = std::env::current_exe()?;
+    // After an upgrade, a temporary node that restarts its mosd needs a copy too.
+    if scope == Scope::Temporary && own.exists() {
+        return install::links(&own, &bin).map(|_| bin);
     }
     let installed = install_into(&fs::canonicalize(&bin)?).map_err(|error| named(&bin, error));
     manifest::tree(&bin)?

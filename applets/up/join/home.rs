@@ -5,23 +5,20 @@ use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::os::unix::process::ExitStatusExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::maps;
 use super::relay::client::Login;
+use super::{maps, script};
 use crate::allocations::file::JoinFile;
-use crate::allocations::jobs::Runner;
 use crate::allocations::listener::Listener;
-use crate::allocations::manager::{self, Access, Event, FirstNode, Lack, Manager};
+use crate::allocations::manager::{self, Access, Event, FirstNode, Lack, Manager, Submitter};
 use crate::allocations::members::Members;
 use crate::allocations::messages::Slot;
-use crate::allocations::sbatch::Slurm;
 use crate::applets::common::named;
-use crate::applets::up::doubts::quoted;
 use crate::applets::up::interface::Interfaces;
 use crate::applets::up::link::Link;
 use crate::applets::up::ports::{self, Port};
@@ -149,12 +146,6 @@ pub fn install(agent: &Link, file: &JoinFile) -> io::Result<()> {
     agent.ask(&Request::Start).map(drop)
 }
 
-/// The shell command with which a machine joins.
-pub fn join_command(program: &Path, file: &Path) -> String {
-    let [program, file] = [program, file].map(|it| quoted(&it.into()));
-    format!("{program} up --join {file}")
-}
-
 fn local_access(agent: &mut Link, options: &Options, events: Sender<Event>) -> io::Result<Access> {
     let addresses = addresses(&mut agent.facts, options.interfaces.as_ref())?;
     let (port, sockets) = listen(&addresses, &free_ports(agent, options.port)?)?;
@@ -173,11 +164,16 @@ fn local_access(agent: &mut Link, options: &Options, events: Sender<Event>) -> i
         events,
     };
     listener.start(sockets)?;
-    let join_command = join_command(&std::env::current_exe()?, &written.0);
-    let slurm = (options.sbatch.clone()).map(|it| Slurm::new(it, &written.0, &join_command));
+    let prepared = script::prepare(&written.0, options.sbatch.clone())?;
+    if let Err(why) = prepared.binary {
+        eprintln!(
+            "mos up: warning: cannot copy mos to {why}; do not upgrade it while the cluster runs"
+        );
+    }
     Ok(Access {
-        join_command,
-        runner: slurm.map(Runner::Local),
+        join_command: script::join_command(&std::env::current_exe()?, &written.0),
+        submitter: prepared.request.map(Submitter::Local),
+        directory: Some(prepared.directory),
         file: Some(written),
         relay: None,
     })

@@ -13,7 +13,7 @@ use crate::applets::common::fail;
 use crate::applets::up::link::Link;
 use crate::applets::up::protocol::Request;
 use crate::applets::up::{Scope, job, refuse_in_mrc_job, verify};
-use crate::config::{Paths, joining};
+use crate::config::{Paths, joining, temporary};
 use crate::sys::unix::{self, Fork, SIGINT, SIGTERM};
 use crate::sys::{process, socket};
 
@@ -144,6 +144,23 @@ pub fn describe(paths: &Paths, hosts: &[String]) -> Option<io::Result<()>> {
     };
     let advice = "remove the cluster with \"mos down\", and create a new one";
     Some(Err(io::Error::other(format!("{problem}; {advice}"))))
+}
+
+/// Has each of the user's managers on this machine submit jobs again, if failures have stopped it.
+pub fn resume() -> io::Result<()> {
+    let kept = Scope::Personal
+        .paths()
+        .into_iter()
+        .filter(|it| manager(it).is_some());
+    let mut all = Vec::from_iter(kept.chain(temporary::homes().into_iter().map(|it| it.paths)));
+    all.retain(|it| joining::halt_file(it).exists());
+    if all.is_empty() {
+        return Err(io::Error::other(
+            "none of your clusters on this machine has stopped its submissions after failures",
+        ));
+    }
+    all.iter()
+        .try_for_each(|it| fs::remove_file(joining::halt_file(it)))
 }
 
 /// Ends the manager, if there is one, which cancels its jobs.

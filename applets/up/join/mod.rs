@@ -8,6 +8,7 @@ pub(super) mod kept;
 mod maps;
 mod node;
 pub(super) mod relay;
+mod script;
 
 use std::io;
 use std::path::PathBuf;
@@ -17,7 +18,7 @@ use clap::{Arg, ArgAction, ArgGroup, ArgMatches, value_parser};
 
 use super::roster::MAX_NODES;
 use super::{job, job_options};
-use crate::allocations::{manager, sbatch};
+use crate::allocations::{manager, slurm};
 use crate::applets::common::fail;
 use crate::config::outage;
 
@@ -67,7 +68,7 @@ pub fn args() -> Vec<Arg> {
             "Submit Slurm jobs with these options, as needed",
         )
         .allow_hyphen_values(true)
-        .value_parser(sbatch::split),
+        .value_parser(slurm::options::split),
         option(
             "via",
             "HOST",
@@ -110,6 +111,12 @@ pub fn args() -> Vec<Arg> {
         )
         .requires("home")
         .conflicts_with_all(["HOST", "join"]),
+        Arg::new("resume")
+            .long("resume")
+            .action(ArgAction::SetTrue)
+            .exclusive(true)
+            .help("Submit jobs again after they have kept failing")
+            .help_heading("Nodes from a scheduler"),
         // The job that runs this command was submitted by node 1, which may release it.
         for_join(Arg::new("submitted").long("submitted"))
             .action(ArgAction::SetTrue)
@@ -128,6 +135,9 @@ pub fn run(matches: &ArgMatches) -> Option<i32> {
             is_submitted: matches.get_flag("submitted"),
         };
         return Some(status(node::run(file, &options)));
+    }
+    if matches!(matches.try_get_one("resume"), Ok(Some(true))) {
+        return Some(status(kept::resume()));
     }
     if !matches.contains_id("home") {
         return None;

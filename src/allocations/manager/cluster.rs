@@ -2,12 +2,14 @@
 
 use std::io;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::allocations::file::Written;
-use crate::allocations::jobs::Runner;
 use crate::allocations::messages::Slot;
-use crate::allocations::relay::Relay;
+use crate::allocations::program::Directory;
+use crate::allocations::relay::{Relay, Stream};
+use crate::allocations::slurm::Request;
 use crate::config::Paths;
 use crate::config::links::Route;
 
@@ -33,9 +35,16 @@ pub struct Cluster {
 /// Where nodes connect and jobs are submitted: on this machine, or through a relay.
 pub struct Access {
     pub join_command: String,
-    pub runner: Option<Runner>,
+    pub submitter: Option<Submitter>,
     pub file: Option<Written>,
+    pub directory: Option<Directory>,
     pub relay: Option<Relay>,
+}
+
+/// Where Slurm's commands are to run.
+pub enum Submitter {
+    Local(Request),
+    Relay(Arc<Stream>),
 }
 
 /// The installation of node 1. A temporary one is removed when this is dropped.

@@ -1,24 +1,28 @@
 //! The thread of node 1 that admits nodes and carries out the policy. The others send it [`Event`]s.
 
 mod cluster;
+mod jobs;
 mod nodes;
 mod relayed;
 mod status;
 
+use std::fs::File;
 use std::io;
 use std::sync::mpsc::{Receiver, Sender};
 use std::time::{Duration, Instant};
 
 use super::file::Written;
-use super::jobs::{Jobs, News};
-use super::members::{Member, Members, Stage};
+use super::members::{MAX_SILENCE, Member, Members, Stage};
 use super::messages::{Action, Cause, Orders, Report};
-use super::policy::{self, Deadline, Failure, Halt, Limits, Policy, View};
+use super::policy::calls::Reply;
+use super::policy::jobs::{Fate, Jobs};
+use super::policy::{self, Deadline, Limits, Policy, View};
+use super::program::Directory;
 use super::relay::{Relay, State};
-use super::sbatch::Reply;
 use super::waiting::{self, Demand, Server};
 use crate::config::{Paths, joining, save};
-pub use cluster::{Access, Cluster, FirstNode, Lack, Options, Test};
+pub use cluster::{Access, Cluster, FirstNode, Lack, Options, Submitter, Test};
+use jobs::Runner;
 pub use relayed::INTERRUPTED;
 use status::Status;
 
@@ -49,6 +53,9 @@ pub struct Manager {
     test: Test,
     join_command: String,
     file: Option<Written>,
+    directory: Option<Directory>,
+    /// Makes new pools wait until their size is known.
+    size_lock: Option<File>,
     relay: Option<Relay>,
     events: Sender<Event>,
     /// Gets one message: that the cluster can be used, or why not.
@@ -56,10 +63,12 @@ pub struct Manager {
     epoch: Instant,
     members: Members,
     jobs: Option<Jobs>,
+    runner: Option<Runner>,
     policy: Policy,
     waiting: waiting::Handle,
     demand: Demand,
     has_had_node: bool,
+    has_halt_file: bool,
     status: Status,
     /// When the cluster ends at the latest.
     stops_at: Option<Instant>,
@@ -73,9 +82,13 @@ impl Manager {
         started: Sender<io::Result<()>>,
     ) -> io::Result<Manager> {
         let (paths, access) = (cluster.paths, cluster.access);
-        let slurm = access.runner;
+        let runner = access
+            .submitter
+            .map(|it| Runner::start(it, events.clone()))
+            .transpose()?;
+        let timeout_s = (options.home_timeout + MAX_SILENCE).as_secs_f64();
         let limits = Limits {
-            jobs: slurm
+            jobs: runner
                 .as_ref()
                 .map_or(0, |_| options.jobs.unwrap_or(1).into()),
             cpu_seconds: options.cpu_hours.map_or(f64::INFINITY, |it| it * 3600.0),
@@ -84,7 +97,12 @@ impl Manager {
         Ok(Manager {
             members: Members::new(cluster.hostname),
             join_command: access.join_command,
-            jobs: slurm.map(|it| Jobs::new(it, events.clone())),
+            jobs: runner.as_ref().map(|_| Jobs::new(timeout_s)),
+            size_lock: runner
+                .as_ref()
+                .and_then(|_| joining::lock_size(&paths).ok()),
+            runner,
+            directory: access.directory,
             policy: Policy::new(limits),
             waiting: waiting::start(&paths, options.has_command, events.clone())?,
             status: Status::new(&paths),
@@ -96,6 +114,7 @@ impl Manager {
             epoch: Instant::now(),
             demand: Demand::default(),
             has_had_node: false,
+            has_halt_file: false,
             stops_at: None,
             options,
             paths,
@@ -126,16 +145,7 @@ impl Manager {
                 self.tick();
             }
         }
-        // A node of a kept cluster may still have guests, and exits by itself.
-        let draining = self
-            .members
-            .all
-            .values()
-            .filter(|_| !self.options.has_command);
-        let spared = Vec::from_iter(draining.filter_map(|it| it.report.job.clone()));
-        if let Some(Err(error)) = self.jobs.as_mut().map(|it| it.finish(&spared)) {
-            eprintln!("mos up: {error}");
-        }
+        self.end_jobs();
         self.end_relay(events);
         self.waiting.stop();
     }
@@ -143,7 +153,7 @@ impl Manager {
     fn has_stopped(&self) -> bool {
         let is_over =
             |at| self.members.all.is_empty() || Instant::now() >= at && !self.is_relay_needed();
-        self.stops_at.is_some_and(is_over) && !self.jobs.as_ref().is_some_and(Jobs::is_busy)
+        self.stops_at.is_some_and(is_over)
     }
 
     fn on_event(&mut self, event: Event) {
@@ -156,7 +166,8 @@ impl Manager {
             }
             Event::Tested(instance, result) => self.on_tested(instance, result),
             Event::Slurm(reply) => {
-                let news = self.jobs.as_mut().map(|it| it.on_reply(reply));
+                let now = self.now();
+                let news = self.jobs.as_mut().map(|it| it.on_reply(reply, now));
                 news.into_iter().flatten().for_each(|it| self.on_news(it));
             }
             Event::Demand(demand) => self.demand = demand,
@@ -166,55 +177,6 @@ impl Manager {
             }
             Event::Stop => self.stop(),
         }
-    }
-
-    fn on_news(&mut self, news: News) {
-        match news {
-            News::Failure(failure, why) => self.on_failure(failure, &why),
-            News::Unusable(why) => {
-                self.jobs.iter_mut().for_each(Jobs::cancel_queued);
-                self.give_up(&why);
-            }
-            News::Warning(why) => {
-                self.status.warn(&why);
-                self.on_request_accepted();
-            }
-            News::Queued(cpus) if !self.has_had_node && self.policy.halt().is_none() => {
-                self.plan(cpus);
-                self.on_request_accepted();
-            }
-            News::Queued(_) => {}
-        }
-    }
-
-    /// A kept cluster is usable from now on. Its programs wait for the first node.
-    fn on_request_accepted(&mut self) {
-        if let Some(started) = self.started.take_if(|_| !self.options.has_command) {
-            let _ = started.send(Ok(()));
-        }
-    }
-
-    fn on_failure(&mut self, failure: Failure, why: &str) {
-        let has_jobs = self.jobs.as_ref().is_some_and(|it| !it.is_empty());
-        self.policy
-            .on_failure(failure, has_jobs, self.seconds(Instant::now()));
-        match self.policy.halt() {
-            Some(Halt::Failures) => self.give_up(why),
-            _ => self.status.warn(why),
-        }
-    }
-
-    fn give_up(&mut self, why: &str) {
-        self.policy.give_up();
-        match self.started.take() {
-            Some(started) => drop(started.send(Err(io::Error::other(why.to_owned())))),
-            None if self.stops_at.is_none() && !self.has_failed_to_start() => self.status.warn(why),
-            None => {}
-        }
-    }
-
-    fn has_failed_to_start(&self) -> bool {
-        self.options.has_command && !self.has_had_node && self.started.is_none()
     }
 
     /// Sizes pools for all jobs, given the CPUs of one.
@@ -231,7 +193,8 @@ impl Manager {
     fn stop(&mut self) {
         self.file = None;
         self.jobs.iter_mut().for_each(Jobs::cancel_queued);
-        self.jobs.iter_mut().for_each(|it| it.advance(false));
+        self.size_lock = None;
+        self.call_slurm(false);
         let (action, timeout) = match self.options.has_command {
             true => (Action::Exit(None), EXIT_TIMEOUT),
             false => (Action::Drain(Cause::ClusterEnds), DRAIN_TIMEOUT),
@@ -252,6 +215,10 @@ impl Manager {
         at.saturating_duration_since(self.epoch).as_secs_f64()
     }
 
+    fn now(&self) -> f64 {
+        self.seconds(Instant::now())
+    }
+
     fn tick(&mut self) {
         self.watch_relay();
         if self.stops_at.is_some() || self.relay_is(State::Lost) {
@@ -261,12 +228,13 @@ impl Manager {
             }
             return self.waiting.update(Vec::new(), None);
         }
+        self.follow_halt_file();
         self.revive_mosd();
         self.remove_lost();
         let nodes = Vec::from_iter(self.members.all.values().filter_map(|it| self.describe(it)));
         self.status.check_deadlines(&nodes);
         let decision = self.policy.decide(&View {
-            now: self.seconds(Instant::now()),
+            now: self.now(),
             demand_at_home: match self.has_had_node {
                 true => (self.demand.computing + self.demand.frozen) as f64,
                 false => f64::INFINITY,
@@ -283,12 +251,10 @@ impl Manager {
                     .map(|it| it.1),
             );
         }
-        if let Some(jobs) = &mut self.jobs {
-            if decision.cancels_pending {
-                jobs.cancel_queued();
-            }
-            jobs.advance(decision.submissions > 0);
+        if decision.cancels_pending {
+            self.jobs.iter_mut().for_each(Jobs::cancel_queued);
         }
+        self.call_slurm(decision.submissions > 0);
         let servers = self.members.all.values().filter(|it| it.takes_guests());
         let servers = servers.map(|it| Server {
             address: it.address(),
@@ -305,19 +271,23 @@ impl Manager {
             return None;
         };
         let (report, at) = (&member.report, self.seconds(member.reported_at));
+        let is_suspended = self.fate(member) == Some(Fate::Suspended);
+        let ends_s = match self.jobs.as_ref().zip(report.job.as_ref()) {
+            Some((jobs, id)) => jobs.time_left_s(id, self.now()).map(|it| self.now() + it),
+            None => report.time_left.map(|it| at + it.as_secs_f64()),
+        };
         Some(policy::Node {
             id: report.instance,
             cpus: report.cpus.into(),
             load: f64::from(report.usage.running) / 100.0,
             deadline: Deadline {
                 started_s: at - report.elapsed.as_secs_f64(),
-                ends_s: report
-                    .time_left
-                    .map_or(f64::INFINITY, |it| at + it.as_secs_f64()),
+                ends_s: ends_s.unwrap_or(f64::INFINITY),
                 transfer_s: report.usage.transfer.as_secs_f64(),
             },
             wait_s: wait.map(|it| it.as_secs_f64()),
             is_leaving: member.is_leaving(),
+            suspended_s: is_suspended.then(|| self.now() - at),
         })
     }
 }

@@ -1,30 +1,40 @@
 //! How the manager admits, tests and removes nodes.
 
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::status::count;
 use super::{Event, Lack, Manager};
 use crate::allocations::members::{Member, Stage};
 use crate::allocations::messages::{Action, Orders, Report, State};
 use crate::allocations::mosd;
-use crate::allocations::policy::Failure;
+use crate::allocations::policy::jobs::Fate;
 use crate::config::MosrunConf;
 use crate::config::joining::{MAX_NODES, RELAY};
 use crate::link::control;
 
 impl Manager {
-    pub(super) fn on_report(&mut self, report: Report) -> Orders {
-        let instance = report.instance;
+    pub(super) fn on_report(&mut self, mut report: Report) -> Orders {
+        let (instance, now) = (report.instance, self.now());
         if !self.members.all.contains_key(&instance) {
             let error = match report.number {
                 _ if self.stops_at.is_some() => return Orders::exit(None),
+                _ if (self.jobs.as_ref().zip(report.job.as_ref()))
+                    .is_some_and(|(jobs, id)| !jobs.admits(id))
+                    && report.number.is_none() =>
+                {
+                    return Orders::exit(None);
+                }
                 Some(_) => Some("it was unreachable for too long".into()),
                 None => self.admit(report.clone()).err().map(|it| it.to_string()),
             };
             if error.is_some() {
                 return Orders::exit(error);
             }
+        }
+        if let (Some(jobs), Some(id)) = (&mut self.jobs, &report.job) {
+            jobs.on_heard(id, now);
+            report.time_left = jobs.time_left_s(id, now).map(Duration::from_secs_f64);
         }
         let state = report.state.clone();
         if let Some(member) = self.members.all.get_mut(&instance) {
@@ -43,6 +53,7 @@ impl Manager {
 
     fn admit(&mut self, report: Report) -> io::Result<()> {
         let (instance, job) = (report.instance, report.job.clone());
+        let (time_left_s, now) = (report.time_left.map(|it| it.as_secs_f64()), self.now());
         // An earlier run of a requeued job has ended, even if it could not report that.
         let is_same = |it: &&Member| job.is_some() && it.report.job == job;
         if let Some(old) = self
@@ -61,7 +72,7 @@ impl Manager {
         if updated.is_err() {
             self.members.remove(instance);
         } else if let (Some(jobs), Some(job)) = (&mut self.jobs, job) {
-            jobs.on_connected(&job);
+            jobs.on_connected(&job, time_left_s, now);
         }
         updated
     }
@@ -99,6 +110,7 @@ impl Manager {
         else {
             return;
         };
+        let now = self.now();
         let (label, cpus) = (self.members.label(member), member.report.cpus);
         let (conf, _) = MosrunConf::read_valid(&self.paths.mosrun());
         let is_portable = self.options.is_portable || conf.portable;
@@ -131,11 +143,14 @@ impl Manager {
             return member.action = Action::Exit(rejection);
         }
         let job = self.jobs.as_mut().zip(member.report.job.as_ref());
-        member.stage = Stage::Usable(job.map(|(jobs, id)| jobs.on_usable(id)));
+        member.stage =
+            Stage::Usable(job.map(|(jobs, id)| Duration::from_secs_f64(jobs.on_usable(id, now))));
         if !self.has_had_node {
             self.has_had_node = true;
             self.plan(cpus.into());
+            self.size_lock = None;
         }
+        self.status.end_trouble();
         if let Some(started) = self.started.take() {
             let _ = started.send(Ok(()));
             self.status.set_quiet(self.options.is_quiet);
@@ -147,14 +162,17 @@ impl Manager {
         let Some(member) = self.members.remove(instance) else {
             return;
         };
+        let now = self.now();
         let _ = control::report_lost(&self.paths, member.address());
         let job = self.jobs.as_mut().zip(member.report.job.as_ref());
-        let is_submitted = job.map(|(jobs, id)| jobs.on_left(id, may_remain)).is_some();
+        let is_submitted = job
+            .map(|(jobs, id)| jobs.on_left(id, may_remain, now))
+            .is_some();
         let (Ok(what) | Err(what)) = &how;
         let text = format!("{} {what}", self.members.label(&member));
         if self.stops_at.is_some() || self.has_failed_to_start() {
         } else if is_submitted && !matches!(member.stage, Stage::Usable(_)) {
-            self.on_failure(Failure::NoNode, &text);
+            self.on_failure(&text);
         } else if how.is_err() {
             self.status.warn(&text);
         } else {
@@ -165,7 +183,11 @@ impl Manager {
     /// Ends the waits of the jobs that have processes on such nodes.
     pub(super) fn remove_lost(&mut self) {
         let suspects = self.members.all.values();
-        let suspects = suspects.filter(|it| it.seems_lost(self.options.home_timeout));
+        let suspects = suspects.filter(|it| match self.fate(it) {
+            Some(Fate::Running) => it.has_exited(),
+            Some(fate) => fate == Fate::Lost,
+            None => it.seems_lost(self.options.home_timeout),
+        });
         for (instance, address) in
             Vec::from_iter(suspects.map(|it| (it.report.instance, it.address())))
         {
@@ -189,6 +211,8 @@ impl Manager {
 
     /// The nodes could not report while this process was stopped.
     pub(super) fn excuse_silence(&mut self) {
+        let now = self.now();
+        self.jobs.iter_mut().for_each(|it| it.excuse_silence(now));
         for member in self.members.all.values_mut() {
             let (report, pause) = (&mut member.report, member.reported_at.elapsed());
             report.elapsed += pause;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::{Event, INTERVAL, Manager};
 use crate::allocations::relay::{State, ToRelay};
-use crate::allocations::{mosd, sbatch};
+use crate::allocations::{mosd, slurm};
 use crate::config::links::Route;
 
 /// A longer silence is reported, and the end of the cluster does not wait for it.
@@ -56,7 +56,7 @@ impl Manager {
             return;
         }
         self.disconnect();
-        self.jobs = None;
+        (self.jobs, self.runner) = (None, None);
         self.give_up(&self.relay_line().unwrap_or_default());
         for instance in Vec::from_iter(self.members.all.keys().copied()) {
             self.remove(instance, Err("was lost".into()), false);
@@ -84,7 +84,7 @@ impl Manager {
             return;
         };
         relay.stream.send(&ToRelay::End);
-        let deadline = Instant::now() + sbatch::TIMEOUT;
+        let deadline = Instant::now() + slurm::TIMEOUT;
         let result = loop {
             if let Ok(Event::RelayEnded(result)) = events.recv_timeout(INTERVAL) {
                 break result;

@@ -2,6 +2,9 @@
 //!
 //! Times are seconds since any fixed moment.
 
+pub mod calls;
+pub mod jobs;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use super::messages::Cause;
@@ -20,6 +23,8 @@ const LEAD_S: f64 = 20.0;
 const LEAD_PART: f64 = 0.05;
 /// No job is submitted for less time than this.
 const USEFUL_S: f64 = 2.0 * MARGIN_S;
+/// A job is replaced when it has been suspended for this long. Gang scheduling resumes it sooner.
+const ABSENT_S: f64 = 60.0;
 const FIRST_BACKOFF_S: f64 = 5.0;
 const MAX_DOUBLINGS: u32 = 6;
 /// Consecutive failures that end the submissions: before any node has joined, and afterwards.
@@ -52,6 +57,8 @@ pub struct Node {
     /// The time from its submission until it could be used. `None` if the user has started it.
     pub wait_s: Option<f64>,
     pub is_leaving: bool,
+    /// For how long it has been silent, if its job is suspended.
+    pub suspended_s: Option<f64>,
 }
 
 pub struct View<'a> {
@@ -71,11 +78,21 @@ pub struct Decision {
     pub drains: Vec<(u64, Cause)>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Failure {
-    Rejected,
-    /// The job has ended without becoming a node.
-    NoNode,
+/// Consecutive setbacks, after each of which the next submission waits twice as long.
+#[derive(Default)]
+struct Backoff {
+    count: u32,
+    retry_at: f64,
+}
+
+impl Backoff {
+    fn on_setback(&mut self, now: f64) {
+        // Jobs that were submitted together fail together.
+        if now >= self.retry_at {
+            self.retry_at = now + FIRST_BACKOFF_S * f64::from(1 << self.count.min(MAX_DOUBLINGS));
+            self.count += 1;
+        }
+    }
 }
 
 /// Why no more jobs are submitted.
@@ -97,9 +114,15 @@ pub struct Policy {
     size: Option<(f64, f64)>,
     expected_wait_s: f64,
     used_cpu_s: f64,
-    failures: u32,
-    retry_at: f64,
+    failures: Backoff,
+    delays: Backoff,
     halt: Option<Halt>,
+}
+
+impl Node {
+    fn is_absent(&self) -> bool {
+        self.suspended_s.is_some_and(|it| it >= ABSENT_S)
+    }
 }
 
 impl Deadline {
@@ -138,8 +161,8 @@ impl Policy {
             size: None,
             expected_wait_s: 0.0,
             used_cpu_s: 0.0,
-            failures: 0,
-            retry_at: 0.0,
+            failures: Backoff::default(),
+            delays: Backoff::default(),
             halt: None,
         }
     }
@@ -162,26 +185,23 @@ impl Policy {
         self.halt.get_or_insert(Halt::Failures);
     }
 
-    /// `has_jobs`: others are pending or running. A rejection may then be due to a limit on their
-    /// number, and does not end the submissions.
-    pub fn on_failure(&mut self, failure: Failure, has_jobs: bool, now: f64) {
-        // Jobs that were submitted together fail together.
-        if now < self.retry_at {
-            return;
-        }
-        self.retry_at = now + FIRST_BACKOFF_S * f64::from(1 << self.failures.min(MAX_DOUBLINGS));
-        self.failures += 1;
-        let has_joined = self.size.is_some();
-        let limit = match failure {
-            Failure::Rejected if has_jobs => {
-                return self.failures = self.failures.min(MAX_DOUBLINGS);
-            }
-            Failure::Rejected if !has_joined => 1,
-            _ => MAX_FAILURES[usize::from(has_joined)],
-        };
-        if self.failures >= limit {
+    /// Takes the submissions up again after failures.
+    pub fn resume(&mut self) {
+        self.halt.take_if(|it| *it == Halt::Failures);
+        self.failures = Backoff::default();
+    }
+
+    /// A job has ended without becoming a node.
+    pub fn on_failure(&mut self, now: f64) {
+        self.failures.on_setback(now);
+        if self.failures.count >= MAX_FAILURES[usize::from(self.size.is_some())] {
             self.give_up();
         }
+    }
+
+    /// Slurm has not provided a job. That never ends the submissions, since an outage may last for days.
+    pub fn on_delay(&mut self, now: f64) {
+        self.delays.on_setback(now);
     }
 
     pub fn decide(&mut self, view: &View) -> Decision {
@@ -191,7 +211,7 @@ impl Policy {
         // The submitted nodes that stay for now, with the times of their drains.
         let (mut own, mut other_cpus) = (Vec::new(), 0.0);
         for (node, drain_at) in view.nodes.iter().zip(drain_times(&deadlines)) {
-            if node.is_leaving {
+            if node.is_leaving || node.is_absent() {
             } else if view.now >= drain_at {
                 decision.drains.push((node.id, Cause::TimeLimit));
             } else if node.wait_s.is_none() {
@@ -220,9 +240,12 @@ impl Policy {
             .extend(idle.map(|it| (it.0.id, Cause::Idle)));
 
         let lasting = own.iter().filter(|it| !self.is_expiring(it)).count();
-        if self.halt.is_none() && view.now >= self.retry_at {
+        if self.halt.is_none() && view.now >= self.failures.retry_at.max(self.delays.retry_at) {
             let missing = wanted.saturating_sub(lasting + view.pending);
-            decision.submissions = missing.min(self.affordable(view));
+            // A suspended job takes the place of a successor.
+            let absent = view.nodes.iter().filter(|it| it.is_absent()).count();
+            let allowed = (2 * self.limits.jobs).saturating_sub(absent + own.len() + view.pending);
+            decision.submissions = missing.min(allowed).min(self.affordable(view));
         }
         // A pending job costs nothing, and would lose its place in the queue.
         let is_unneeded = wanted == 0 && view.now - self.work_at >= self.limits.idle_s;
@@ -241,14 +264,19 @@ impl Policy {
                 started_s, ends_s, ..
             } = node.deadline;
             let busy_at = known.remove(&node.id);
+            if busy_at.is_none() {
+                self.resume();
+            }
             if let Some(wait_s) = node.wait_s {
-                self.used_cpu_s += node.cpus * (now - busy_at.map_or(started_s, |_| before));
+                if node.suspended_s.is_none() {
+                    self.used_cpu_s += node.cpus * (now - busy_at.map_or(started_s, |_| before));
+                }
                 if busy_at.is_none() {
                     // Each early successor costs a handover, so a long wait must not last.
                     let earlier_s = self.expected_wait_s.min(ends_s - started_s);
                     self.expected_wait_s = wait_s.max(earlier_s / 2.0);
                     self.size = Some((node.cpus, ends_s - started_s));
-                    self.failures = 0;
+                    self.delays = Backoff::default();
                     arrivals += 1;
                 }
             }
@@ -257,9 +285,14 @@ impl Policy {
         }
         if !known.is_empty() {
             // Slurm may have rejected a job only because that node's existed.
-            self.retry_at = self.retry_at.min(now + FIRST_BACKOFF_S);
+            self.delays = Backoff {
+                count: 0,
+                retry_at: self.delays.retry_at.min(now + FIRST_BACKOFF_S),
+            };
         }
-        let demand = view.demand_at_home + view.nodes.iter().map(|it| it.load).sum::<f64>();
+        // No other job can help the processes that wait for a suspended one.
+        let present = view.nodes.iter().filter(|it| !it.is_absent());
+        let demand = view.demand_at_home + present.map(|it| it.load).sum::<f64>();
         self.samples.retain(|it| now - it.0 <= FALL_S);
         let recent = self.samples.iter().filter(|it| now - it.0 <= RISE_S);
         let lasting = recent.map(|it| it.1).fold(demand, f64::min);

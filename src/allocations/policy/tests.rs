@@ -130,6 +130,7 @@ impl Model {
                 },
                 wait_s: Some(now - submitted),
                 is_leaving: false,
+                suspended_s: None,
             };
             self.running.push(Allocation {
                 node,
@@ -273,7 +274,7 @@ fn the_cpu_hours_end_all_jobs() {
 }
 
 /// The times of the submissions within a day, if each fails.
-fn attempts(model: &mut Model, failure: Failure, has_jobs: bool) -> Vec<f64> {
+fn attempts(model: &mut Model, on_setback: fn(&mut Policy, f64)) -> Vec<f64> {
     let is_attempt = |now: &f64| {
         let view = View {
             now: model.now + now,
@@ -283,7 +284,7 @@ fn attempts(model: &mut Model, failure: Failure, has_jobs: bool) -> Vec<f64> {
         };
         let submits = model.policy.decide(&view).submissions > 0;
         if submits {
-            model.policy.on_failure(failure, has_jobs, view.now);
+            on_setback(&mut model.policy, view.now);
         }
         submits
     };
@@ -297,16 +298,19 @@ fn attempts(model: &mut Model, failure: Failure, has_jobs: bool) -> Vec<f64> {
 #[test]
 fn failures_back_off_and_stop() {
     let new = || Model::new(1, (0.0, 0.0), f64::INFINITY);
-    assert_eq!(attempts(&mut new(), Failure::Rejected, false), [0.0]);
-    assert_eq!(attempts(&mut new(), Failure::NoNode, false), [0.0, 5.0]);
+    assert_eq!(attempts(&mut new(), Policy::on_failure), [0.0, 5.0]);
     let mut model = new();
     model.run(60.0);
-    let times = attempts(&mut model, Failure::Rejected, false);
-    assert_eq!(times, [0.0, 5.0, 15.0, 35.0, 75.0, 155.0, 315.0, 635.0]);
-    assert_eq!(model.policy.halt(), Some(Halt::Failures));
-    // A limit on the number of jobs is no reason to stop.
+    for _ in 0..2 {
+        let times = attempts(&mut model, Policy::on_failure);
+        assert_eq!(times, [0.0, 5.0, 15.0, 35.0, 75.0, 155.0, 315.0, 635.0]);
+        assert_eq!(model.policy.halt(), Some(Halt::Failures));
+        model.policy.resume();
+        model.now += 86_400.0;
+    }
+    // Neither an outage nor a limit on the number of jobs is a reason to stop.
     let mut model = new();
-    assert!((270..280).contains(&attempts(&mut model, Failure::Rejected, true).len()));
+    assert!((270..280).contains(&attempts(&mut model, Policy::on_delay).len()));
     assert_eq!(model.policy.halt(), None);
 }
 

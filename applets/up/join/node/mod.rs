@@ -4,7 +4,9 @@ mod drain;
 mod session;
 
 use std::io;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use super::{home, maps};
@@ -17,6 +19,7 @@ use crate::applets::up::protocol::{Request, Resources};
 use crate::applets::up::roster::{FIRST, Roster};
 use crate::applets::up::routes::loopback_address;
 use crate::applets::up::slurm::Share;
+use crate::applets::up::slurm::preemption::Watch;
 use crate::applets::up::{Scope, job, verify};
 use crate::config::joining::{HOME, RELAY};
 use crate::config::links::Route;
@@ -43,6 +46,18 @@ const TRANSFER_FACTOR: f64 = 3.0;
 const MAX_MB_PER_S: f64 = 500.0;
 const SECONDS_PER_GUEST: f64 = 0.1;
 const REACH_ATTEMPTS: usize = 3;
+/// A longer time between two checks means that the node was stopped, as in a suspended job.
+const MAX_STEP: Duration = Duration::from_secs(10);
+/// The manager then needs this long to tell it how much time is left.
+const RESUME_TIME: Duration = Duration::from_secs(10);
+/// Like the real-time signals, these may be a site's warnings, which need not end a submitted job.
+const WARNINGS: [i32; 5] = [
+    libc::SIGUSR1,
+    libc::SIGUSR2,
+    libc::SIGALRM,
+    libc::SIGURG,
+    libc::SIGPWR,
+];
 
 pub struct Options {
     pub time_limit: Option<Duration>,
@@ -71,17 +86,30 @@ struct Node<'a> {
     mb_per_s: f64,
     /// When node 1 was last known to run.
     last_heard: Instant,
+    /// When that was last checked, and when this node last continued after a stop.
+    checked_at: Instant,
+    resumed_at: Option<Instant>,
     next_release: Instant,
     drain: Option<Drain>,
 }
 
 pub fn run(path: &Path, options: &Options) -> io::Result<()> {
-    let started = Instant::now();
-    let mut signals = SignalFd::new(&job::SIGNALS)?;
+    if let Some(program) = JoinFile::other_program(path) {
+        // If this fails, the next error tells the user what to do.
+        let _ = Command::new(program)
+            .args(std::env::args_os().skip(1))
+            .exec();
+    }
+    let warnings = WARNINGS
+        .into_iter()
+        .chain(libc::SIGRTMIN()..=libc::SIGRTMAX());
+    let mut signals = SignalFd::new(&Vec::from_iter(warnings.chain(job::SIGNALS)))?;
     let file = JoinFile::read(path)?;
-    let share = Share::read()?;
+    let started = Instant::now();
+    let share = Share::read(options.is_submitted);
+    let watch = share.as_ref().map(|it| Watch::start(&it.job, &it.node));
     let allowed = std::thread::available_parallelism().map_or(1, usize::from);
-    let allocated = share.as_ref().map(|it| it.resources);
+    let allocated = share.as_ref().and_then(|it| it.resources);
     let cpus = (options.cpus.or(allocated.map(|it| it.cpus))).map_or(allowed, usize::from);
     let resources = Resources {
         cpus: cpus.min(MAX_CPUS.into()) as u16,
@@ -103,7 +131,7 @@ pub fn run(path: &Path, options: &Options) -> io::Result<()> {
         return Ok(());
     };
     let result = Node::start(&file, &session, orders, resources)
-        .and_then(|node| node.map_or(Ok(Cause::ClusterEnds), |it| it.serve(&mut signals)));
+        .and_then(|node| node.map_or(Ok(Cause::ClusterEnds), |it| it.serve(&mut signals, watch)));
     // The node is gone by now, so its number can be reused on this machine.
     session.close(match &result {
         Ok(cause) => State::Left(*cause),
@@ -140,6 +168,8 @@ impl<'a> Node<'a> {
             orders,
             mb_per_s: 0.0,
             last_heard: Instant::now(),
+            checked_at: Instant::now(),
+            resumed_at: None,
             next_release: Instant::now(),
             drain: None,
         };
@@ -177,7 +207,7 @@ impl<'a> Node<'a> {
         self.link.ask(&Request::Update(files)).map(drop)
     }
 
-    fn serve(mut self, signals: &mut SignalFd) -> io::Result<Cause> {
+    fn serve(mut self, signals: &mut SignalFd, watch: Option<Watch>) -> io::Result<Cause> {
         loop {
             let (received, orders) = (self.session.last_reply(), self.session.orders());
             if must_exit(&orders)? {
@@ -188,7 +218,7 @@ impl<'a> Node<'a> {
             let guests = self.report_usage().inspect_err(|it| self.revive(it)).ok();
             let is_empty = guests.as_ref().is_some_and(Vec::is_empty);
             self.check_home(is_empty)?;
-            let is_signalled = std::iter::from_fn(|| signals.take()).count() > 0;
+            let is_signalled = self.take_signals(signals, watch.as_ref());
             if self.drain.is_none()
                 && let Some(cause) = self.cause_to_leave(is_signalled, guests.as_deref())
             {
@@ -204,6 +234,19 @@ impl<'a> Node<'a> {
             let interval = self.drain.as_ref().map_or(INTERVAL, |_| DRAIN_INTERVAL);
             let _ = socket::wait_readable(signals, interval);
         }
+    }
+
+    /// Returns whether a signal, here or in a job step, tells the node to leave.
+    fn take_signals(&self, signals: &mut SignalFd, watch: Option<&Watch>) -> bool {
+        let mut must_leave = watch.is_some_and(Watch::is_ending);
+        while let Some(signal) = signals.take() {
+            let is_warning = WARNINGS.contains(&signal) || signal >= libc::SIGRTMIN();
+            match watch.filter(|_| is_warning && self.session.report().job.is_some()) {
+                Some(watch) => watch.on_warning(),
+                None => must_leave = true,
+            }
+        }
+        must_leave
     }
 
     /// Applies changes in the list of nodes.
@@ -229,8 +272,13 @@ impl<'a> Node<'a> {
         if status.is_ok_and(|it| it.nodes.iter().any(|it| it.address == HOME && it.alive)) {
             self.last_heard = Instant::now();
         }
-        let silence = self.last_heard.max(self.session.last_reply()).elapsed();
-        if silence > self.file.home_timeout {
+        let now = Instant::now();
+        let step = now - std::mem::replace(&mut self.checked_at, now);
+        if step > MAX_STEP {
+            self.resumed_at = Some(now);
+        }
+        let heard = self.last_heard.max(self.session.last_reply());
+        if now - heard.max(self.resumed_at.unwrap_or(heard)) > self.file.home_timeout {
             return Err(io::Error::other(Error::HomeLost(self.file.home_timeout)));
         }
         // A firewall can refuse connections too, so guests wait for the timeout.
@@ -289,14 +337,17 @@ impl<'a> Node<'a> {
     fn cause_to_leave(&mut self, is_signalled: bool, guests: Option<&[ProcInfo]>) -> Option<Cause> {
         let report = self.session.report();
         // The manager orders this in time, unless it is stopped.
-        let is_late = report.time_left.is_some_and(|left| {
-            let own = policy::Deadline {
-                started_s: -report.elapsed.as_secs_f64(),
-                ends_s: left.as_secs_f64(),
-                transfer_s: report.usage.transfer.as_secs_f64(),
-            };
-            policy::drain_times(&[own])[0] <= 0.0
-        });
+        let is_current =
+            (self.resumed_at).is_none_or(|it| it.elapsed() > RESUME_TIME || report.job.is_none());
+        let is_late = is_current
+            && report.time_left.is_some_and(|left| {
+                let own = policy::Deadline {
+                    started_s: -report.elapsed.as_secs_f64(),
+                    ends_s: left.as_secs_f64(),
+                    transfer_s: report.usage.transfer.as_secs_f64(),
+                };
+                policy::drain_times(&[own])[0] <= 0.0
+            });
         match self.orders.action {
             Action::Drain(cause) => Some(cause),
             _ if is_signalled => Some(Cause::Signal),

@@ -177,6 +177,10 @@ fn maintain(first: Channel, connect: impl Fn() -> io::Result<Channel>, shared: &
                 if orders.slots.is_empty() {
                     orders.slots = std::mem::take(&mut shared.orders.slots);
                 }
+                if shared.report.job.is_some() {
+                    let elapsed = shared.started.elapsed();
+                    shared.report.time_left = orders.time_left.map(|it| it + elapsed);
+                }
                 (shared.orders, shared.last_reply) = (orders, Instant::now());
                 shared.refused_at = None;
             }

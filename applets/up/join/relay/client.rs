@@ -10,8 +10,7 @@ use std::thread;
 
 use super::{ARGUMENT, Ready, Setup};
 use crate::allocations::file::JoinFile;
-use crate::allocations::jobs::Runner;
-use crate::allocations::manager::{Access, Event};
+use crate::allocations::manager::{Access, Event, Submitter};
 use crate::allocations::relay::{FromRelay, Relay, State, Stream, ToRelay};
 use crate::applets::common::announce;
 use crate::applets::up::join::home::{self, Options};
@@ -102,7 +101,8 @@ impl Login {
         thread::Builder::new().spawn(run)?;
         Ok(Access {
             join_command: ready.join_command,
-            runner: (setup.sbatch).map(|_| Runner::Relay(Arc::clone(&relay.stream))),
+            directory: None,
+            submitter: (setup.sbatch).map(|_| Submitter::Relay(Arc::clone(&relay.stream))),
             file: None,
             relay: Some(relay),
         })

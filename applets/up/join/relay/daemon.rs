@@ -1,24 +1,21 @@
 //! Starts the relay on the login node. It outlives the ssh session, and acts as the mosd of its link
 //! process. The machine is no node, and gets no guests.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Write};
 use std::net::TcpStream;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::service::{Hub, Service};
 use super::{Ready, Setup};
 use crate::allocations::channel;
-use crate::allocations::file::{JoinFile, Written};
+use crate::allocations::file::JoinFile;
 use crate::allocations::relay::Stream;
-use crate::allocations::sbatch::Slurm;
-use crate::applets::common::named;
 use crate::applets::up::agent::{self, temporary};
 use crate::applets::up::doubts::quoted;
-use crate::applets::up::join::home;
+use crate::applets::up::join::{home, script};
 use crate::applets::up::protocol::{Facts, LIMIT};
 use crate::applets::up::{is_program, job};
 use crate::config::{Paths, Secret, host_name};
@@ -92,9 +89,10 @@ fn serve(setup: Setup, mut session: &UnixStream) -> io::Result<()> {
     };
     let written = file.write(&home::file_path(setup.file)?)?;
     let program = std::env::current_exe()?;
-    let copy = shared_copy(&program, &written.0)?;
-    let join_command = home::join_command(copy.as_ref().map_or(&program, |it| &it.0), &written.0);
-    let slurm = (setup.sbatch).map(|it| Slurm::new(it, &written.0, &join_command));
+    let prepared = script::prepare(&written.0, setup.sbatch)?;
+    // Compute nodes need to share only the directory of the join file.
+    let join_command =
+        script::join_command(prepared.binary.as_ref().unwrap_or(&program), &written.0);
     let hub = Hub::start(&node.paths, &file)?;
     let root = node.paths.root();
     let [program, quoted_root] = [&program, root].map(|it| quoted(&it.into()));
@@ -108,24 +106,11 @@ fn serve(setup: Setup, mut session: &UnixStream) -> io::Result<()> {
     let socket = await_home(&hub.control, session, setup.token)?;
     let service = Service {
         stream: Stream::new(socket, &node.paths, file.home_timeout)?,
-        files: Vec::from_iter(copy.into_iter().chain([written])),
+        files: Some((written, prepared.directory)),
         file,
         signals,
     };
-    service.run(hub, sockets, slurm)
-}
-
-/// Compute nodes need to share only the directory of the join file. So the binary is copied there,
-/// unless both are in the home directory.
-fn shared_copy(program: &Path, file: &Path) -> io::Result<Option<Written>> {
-    let (home, real) = (std::env::var_os("HOME"), file.canonicalize()?);
-    let home = home.and_then(|it| fs::canonicalize(it).ok());
-    if home.is_some_and(|it| program.starts_with(&it) && real.starts_with(&it)) {
-        return Ok(None);
-    }
-    let copy = Written(file.with_file_name(format!("mos-{:016x}", unix::random_u64())));
-    fs::copy(program, &copy.0).map_err(|error| named(&copy.0, error))?;
-    Ok(Some(copy))
+    service.run(hub, sockets, prepared.request)
 }
 
 /// Returns the manager's stream, unless the ssh session ends first.

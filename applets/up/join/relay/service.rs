@@ -1,7 +1,7 @@
 //! The running relay. Its main thread forwards the nodes' reports, another reads from node 1, and a
 //! third runs Slurm's commands.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex};
@@ -12,14 +12,15 @@ use crate::allocations::file::{JoinFile, Written};
 use crate::allocations::listener::Listener;
 use crate::allocations::manager::Event;
 use crate::allocations::messages::{Orders, Slot, State};
+use crate::allocations::program::Directory;
 use crate::allocations::relay::{FromRelay, Stream, ToRelay, lock};
-use crate::allocations::sbatch::{Reply, Slurm};
+use crate::allocations::slurm::{self, Slurm};
 use crate::applets::up::protocol::LIMIT;
 use crate::applets::up::roster::FIRST;
 use crate::applets::up::routes::loopback_address;
-use crate::config::Paths;
 use crate::config::joining::{HOME, RELAY};
 use crate::config::links::{LinksConf, Route};
+use crate::config::{Paths, outage};
 use crate::link::control::{self, Control, Request, Settings};
 use crate::sys::launch::set_variable;
 use crate::sys::unix::{SIGTERM, SignalFd};
@@ -59,7 +60,7 @@ impl Hub {
             other_keys: Vec::new(),
             conf,
             is_single_user: true,
-            outage_seconds: file.home_timeout.as_secs(),
+            outage_seconds: outage::UNLIMITED.as_secs(),
         };
         control.send(&Request::Configure(settings.clone()), None)?;
         Ok(Hub {
@@ -85,7 +86,7 @@ impl Hub {
 pub struct Service {
     pub stream: Arc<Stream>,
     pub file: JoinFile,
-    pub files: Vec<Written>,
+    pub files: Option<(Written, Directory)>,
     pub signals: SignalFd,
 }
 
@@ -95,9 +96,9 @@ impl Service {
         mut self,
         mut hub: Hub,
         sockets: Vec<TcpListener>,
-        slurm: Option<Slurm>,
+        request: Option<slurm::Request>,
     ) -> io::Result<()> {
-        let ((events, received), (to_slurm, calls)) = (mpsc::channel(), mpsc::channel());
+        let (events, received) = mpsc::channel();
         let listener = Listener {
             paths: self.stream.paths.clone(),
             secret: self.file.secret.clone(),
@@ -105,10 +106,11 @@ impl Service {
         };
         listener.start(sockets)?;
         let stream = Arc::clone(&self.stream);
-        let run = move || slurm.map_or(Ok(()), |it| run_slurm(it, &calls, &stream));
-        let jobs = thread::Builder::new().spawn(run)?;
+        let on_reply = move |reply| stream.send(&FromRelay::Slurm(reply));
+        let slurm = request.map(|it| Slurm::start(it, on_reply)).transpose()?;
+        let slurm = Arc::new(Mutex::new(slurm));
         let unanswered = Arc::<Unanswered>::default();
-        let shared = (self.stream.clone(), unanswered.clone(), to_slurm.clone());
+        let shared = (self.stream.clone(), unanswered.clone(), slurm.clone());
         // Its result keeps the link process running.
         let _reader = thread::Builder::new().spawn(move || {
             let result = read(&shared.0, &mut hub, &shared.1, &shared.2);
@@ -118,13 +120,17 @@ impl Service {
         if !self.forward(&received, &unanswered) {
             dismiss(&received, &unanswered);
         }
-        let _ = to_slurm.send(ToRelay::End);
-        let cancelled = jobs.join().map_err(|_| io::ErrorKind::Other)?;
-        self.files.clear();
-        self.stream.send(&FromRelay::Ended(cancelled));
+        let slurm = lock(&slurm).take();
+        let remaining = slurm.and_then(|it| it.finish(&[]).err());
+        self.files = None;
+        let notice = remaining.as_ref().map(|it| it.notice());
+        self.stream
+            .send(&FromRelay::Ended(notice.map_or(Ok(()), Err)));
         // Node 1 closes the stream when it has that message. Orders may still precede the end.
         self.stream.socket.set_read_timeout(Some(CLOSE_TIMEOUT))?;
-        io::copy(&mut &self.stream.socket, &mut io::sink()).map(drop)
+        let closed = io::copy(&mut &self.stream.socket, &mut io::sink());
+        remaining.iter().for_each(|it| it.persist());
+        closed.map(drop)
     }
 
     /// Returns whether node 1 has asked for the end.
@@ -159,7 +165,7 @@ fn read(
     stream: &Stream,
     hub: &mut Hub,
     unanswered: &Unanswered,
-    slurm: &Sender<ToRelay>,
+    slurm: &Mutex<Option<Slurm>>,
 ) -> io::Result<()> {
     loop {
         match read_frame(&mut &stream.socket, LIMIT)? {
@@ -170,7 +176,11 @@ fn read(
                 }
             }
             ToRelay::End => return Ok(()),
-            other => drop(slurm.send(other)),
+            ToRelay::Slurm(call) => {
+                if let Some(slurm) = &*lock(slurm) {
+                    slurm.call(call);
+                }
+            }
         }
     }
 }
@@ -188,32 +198,4 @@ fn dismiss(events: &Receiver<Event>, unanswered: &Unanswered) {
             exit(&node);
         }
     }
-}
-
-/// Keeps its own list of the jobs, in order to cancel them without node 1.
-fn run_slurm(mut slurm: Slurm, calls: &Receiver<ToRelay>, stream: &Stream) -> Result<(), String> {
-    let mut jobs = BTreeSet::new();
-    loop {
-        match calls.recv() {
-            Ok(ToRelay::Slurm(call)) => {
-                let reply = slurm.execute(call);
-                if let Reply::Submitted(Ok((id, cluster))) = &reply {
-                    jobs.insert(id.clone());
-                    slurm.cluster.clone_from(cluster);
-                }
-                stream.send(&FromRelay::Slurm(reply));
-            }
-            Ok(ToRelay::Forget(id)) => {
-                slurm.take_output(&id);
-                jobs.remove(&id);
-            }
-            _ => break,
-        }
-    }
-    let jobs = Vec::from_iter(jobs);
-    let cancelled = slurm.cancel(&jobs);
-    for id in &jobs {
-        slurm.take_output(id);
-    }
-    cancelled.map_err(|it| it.to_string())
 }
