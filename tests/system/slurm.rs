@@ -84,3 +84,88 @@ fn jobs_of_slurm_leave_nothing() {
     let errors = String::from_utf8_lossy(&out.stderr);
     assert!(text.ends_with("passed\n"), "{text}{errors}");
 }
+
+/// Each event of the simulation in `src/allocations/tests`, and the settings of common sites.
+mod site {
+    use super::{require, up};
+
+    fn expect(part: &str, lines: &[&str]) {
+        if require::root() && require::tools(&["slurmctld", "slurmd", "sbatch", "munged"]) {
+            up::expect_long("sbatch", &[("PART", part), ("IS_SITE", "1")], lines);
+        }
+    }
+
+    #[test]
+    fn squeue_says_which_jobs_exist() {
+        let lines = [
+            "a job without an ID joins",
+            "a job that was accepted after a timeout joins",
+            "a cancelled pending job is replaced",
+            "other jobs are left alone",
+        ];
+        expect("listings", &lines);
+    }
+
+    #[test]
+    fn outages_only_delay_a_run() {
+        let lines = [
+            "a drained partition is awaited",
+            "a limit on submissions is awaited",
+            "the controller is awaited",
+            "jobs are cancelled after an outage",
+        ];
+        expect("outages", &lines);
+    }
+
+    #[test]
+    fn nodes_and_the_controller_may_fail() {
+        let lines = [
+            "a draining node waits for home",
+            "a killed node is replaced",
+            "an ID that is reused is not cancelled",
+        ];
+        expect("failures", &lines);
+    }
+
+    #[test]
+    fn preempted_jobs_drain_in_their_grace_time() {
+        let lines = [
+            "warning signals are survived",
+            "the grace time is used",
+            "a requeued job does not remain",
+        ];
+        expect("preemption", &lines);
+    }
+
+    #[test]
+    fn an_earlier_end_is_noticed_without_a_signal() {
+        let lines = [
+            "a node without a step joins",
+            "its pre-emption is noticed",
+            "a lowered time limit is noticed",
+        ];
+        expect("deadlines", &lines);
+    }
+
+    #[test]
+    fn suspended_jobs_are_kept() {
+        let lines = [
+            "an unprotected process waits",
+            "a protected process continues elsewhere",
+        ];
+        expect("suspension", &lines);
+    }
+
+    #[test]
+    fn the_user_gets_the_request_or_is_told() {
+        let lines = [
+            "a job that cannot start is explained",
+            "GPUs get a warning",
+            "pools are sized for whole nodes",
+            "submissions are resumed",
+            "a node needs no scontrol",
+            "an upgrade changes nothing",
+        ];
+        expect("settings", &lines);
+    }
+}

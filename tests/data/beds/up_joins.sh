@@ -62,5 +62,5 @@ finish() {
 }
 nothing_is_left() {
     for machine; do await has_no_process "$machine"; done
-    ! find /run/home -name 'join*' -o -name 'mos-up-*' | grep . || fail "files are left"
+    ! find /run/home -name 'join*' -o -name 'mos-for-*' -o -name 'mos-up-*' | grep . || fail "files are left"
 }

@@ -20,17 +20,19 @@ DefMemPerCPU=1000
 NodeName=host[2-3] CPUs=2 RealMemory=4000
 PartitionName=all Nodes=ALL Default=YES
 END
+[ -z "${IS_SITE-}" ] || . "${scenario%/*}/up_sbatch_site.sh"
 (umask 077; head -c 128 /dev/urandom >$dir/key)
 munged --foreground --force --socket=$dir/munge --key-file=$dir/key --pid-file=$dir/munge.pid \
     --seed-file=$dir/munge.seed >"$D/munged" 2>&1 &
 waitfor test -S $dir/munge
 slurmctld -D >"$D/slurmctld" 2>&1 &
+controller=$!
 for m in 2 3; do
     ln -s home-1 "$D/home-$m"
     bare_machine $m /bin/sh 2001
     on $m slurmd -D >"$D/slurmd-$m" 2>&1 &
 done
-all_idle() { [ "$(sinfo -h -o %T)" = idle ]; }
+all_idle() { [ "$(sinfo -h -o %T | uniq)" = idle ]; }
 waitfor all_idle
 
 partition() { scontrol update PartitionName=all "State=$1"; }

@@ -126,7 +126,7 @@ exits 1 mos --job "$id" ps
 says "belongs to another user"
 user=tester
 touch watched.end
-wait $step
+wait $step || { cp step.out "$D/out"; fail "the step"; }
 scancel "$id"
 waitfor has_ended watched
 exits 1 mos --job "$id" ps

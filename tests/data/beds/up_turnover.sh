@@ -97,7 +97,7 @@ ip link set port3 up
 logs cut "node 3 (host3) was lost"
 kill -KILL "$(cat cut.pid)"
 ended first
-rm join
+rm -r join mos-for-join
 nothing_is_left 1 2 3
 echo "a node without a home ends"
 
