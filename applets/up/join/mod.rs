@@ -1,24 +1,14 @@
 //! Clusters that machines join by connecting to node 1. See `docs/internals/allocations.md`.
 //!
-//! On node 1, `home` writes the join `file` and starts the threads. The `listener` accepts each
-//! `node`'s `channel`. The `manager` tracks the `members` and the `jobs` of `sbatch`, and carries out
-//! what the `policy` decides. Processes without a node are frozen (`waiting`). With `--via`, the
-//! file, the listener and Slurm are on another machine (`relay`).
+//! `home` sets up node 1 and starts its manager ([`crate::allocations`]), which runs in the background
+//! if the cluster is `kept`. Each other machine runs a `node`. With `--via`, nodes connect to a `relay`.
 
-mod channel;
-mod file;
 mod home;
-mod jobs;
 pub(super) mod kept;
-mod listener;
-mod manager;
-mod members;
-mod messages;
+mod maps;
 mod node;
-mod policy;
 pub(super) mod relay;
-mod sbatch;
-mod waiting;
+mod script;
 
 use std::io;
 use std::path::PathBuf;
@@ -28,6 +18,7 @@ use clap::{Arg, ArgAction, ArgGroup, ArgMatches, value_parser};
 
 use super::roster::MAX_NODES;
 use super::{job, job_options};
+use crate::allocations::{manager, slurm};
 use crate::applets::common::fail;
 use crate::config::outage;
 
@@ -77,7 +68,7 @@ pub fn args() -> Vec<Arg> {
             "Submit Slurm jobs with these options, as needed",
         )
         .allow_hyphen_values(true)
-        .value_parser(sbatch::split),
+        .value_parser(slurm::options::split),
         option(
             "via",
             "HOST",
@@ -120,6 +111,12 @@ pub fn args() -> Vec<Arg> {
         )
         .requires("home")
         .conflicts_with_all(["HOST", "join"]),
+        Arg::new("resume")
+            .long("resume")
+            .action(ArgAction::SetTrue)
+            .exclusive(true)
+            .help("Submit jobs again after they have kept failing")
+            .help_heading("Nodes from a scheduler"),
         // The job that runs this command was submitted by node 1, which may release it.
         for_join(Arg::new("submitted").long("submitted"))
             .action(ArgAction::SetTrue)
@@ -139,6 +136,9 @@ pub fn run(matches: &ArgMatches) -> Option<i32> {
         };
         return Some(status(node::run(file, &options)));
     }
+    if matches!(matches.try_get_one("resume"), Ok(Some(true))) {
+        return Some(status(kept::resume()));
+    }
     if !matches.contains_id("home") {
         return None;
     }
@@ -150,16 +150,18 @@ pub fn run(matches: &ArgMatches) -> Option<i32> {
     let options = home::Options {
         sbatch: matches.get_one("sbatch").cloned(),
         via: matches.get_one("via").cloned(),
-        jobs: matches.get_one("jobs").copied(),
-        cpu_hours: matches.get_one("cpu-hours").copied(),
-        idle_timeout: time("idle-timeout", IDLE_TIMEOUT),
-        home_timeout: time("home-timeout", HOME_TIMEOUT),
         file: matches.get_one("listen").cloned(),
         port: matches.get_one("port").copied(),
         interfaces: matches.get_one("interface").cloned(),
-        has_command: words.is_some(),
-        is_portable: portability.is_some_and(|it| it == "--portable"),
-        is_quiet: matches.get_flag("quiet"),
+        manager: manager::Options {
+            jobs: matches.get_one("jobs").copied(),
+            cpu_hours: matches.get_one("cpu-hours").copied(),
+            idle_timeout: time("idle-timeout", IDLE_TIMEOUT),
+            home_timeout: time("home-timeout", HOME_TIMEOUT),
+            has_command: words.is_some(),
+            is_portable: portability.is_some_and(|it| it == "--portable"),
+            is_quiet: matches.get_flag("quiet"),
+        },
     };
     let program = matches.get_one::<std::ffi::OsString>("COMMAND");
     Some(match words.zip(program) {

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::applets::up::join::channel::{self, Channel};
-use crate::applets::up::join::file::JoinFile;
-use crate::applets::up::join::messages::{Orders, Report, State};
+use crate::allocations::channel::{self, Channel};
+use crate::allocations::file::JoinFile;
+use crate::allocations::messages::{Orders, Report, State};
 use crate::sys::socket;
 use crate::sys::unix::SignalFd;
 
@@ -176,6 +176,10 @@ fn maintain(first: Channel, connect: impl Fn() -> io::Result<Channel>, shared: &
             Ok((_, mut orders)) => {
                 if orders.slots.is_empty() {
                     orders.slots = std::mem::take(&mut shared.orders.slots);
+                }
+                if shared.report.job.is_some() {
+                    let elapsed = shared.started.elapsed();
+                    shared.report.time_left = orders.time_left.map(|it| it + elapsed);
                 }
                 (shared.orders, shared.last_reply) = (orders, Instant::now());
                 shared.refused_at = None;
