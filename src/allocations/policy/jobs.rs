@@ -13,6 +13,8 @@ const FIRST_POLL_S: f64 = 4.0;
 const MAX_POLL_S: f64 = 60.0;
 /// The interval while a change is expected.
 const SOON_S: f64 = 15.0;
+/// A busy controller may still accept a job this long after sbatch has given up.
+const LATE_S: f64 = 15.0;
 /// A node that is silent for this long may be suspended, or have ended.
 const DOUBT_S: f64 = 10.0;
 /// A job ends this soon after its node has left.
@@ -72,6 +74,8 @@ struct Job {
 struct Unnamed {
     submitted_at: f64,
     is_accepted: bool,
+    /// A listing from then on shows the job, if it exists.
+    due_at: f64,
 }
 
 pub struct Jobs {
@@ -357,6 +361,7 @@ impl Jobs {
         // The user wants to know soon why a new job waits.
         self.next_poll = self.next_poll.min(now + SOON_S);
         let is_accepted = matches!(submission, Submission::Accepted { .. });
+        let is_busy = matches!(submission, Submission::Failed { is_busy: true, .. });
         if is_accepted && self.pending() == 0 && !self.all.values().any(Job::has_node) {
             self.poll_interval_s = FIRST_POLL_S;
         }
@@ -365,7 +370,7 @@ impl Jobs {
             Submission::Accepted { id, warnings } => {
                 (id, warnings.into_iter().map(News::Warning).collect())
             }
-            Submission::Failed { why, is_busy } if is_busy || self.has_accepted => {
+            Submission::Failed { why, .. } if is_busy || self.has_accepted => {
                 (None, vec![News::Delay(why)])
             }
             Submission::Failed { why, .. } => return vec![News::Unusable(why)],
@@ -376,6 +381,7 @@ impl Jobs {
             None => self.unnamed.push_back(Unnamed {
                 submitted_at: now,
                 is_accepted,
+                due_at: if is_busy { now + LATE_S } else { now },
             }),
         }
         news
@@ -395,7 +401,12 @@ impl Jobs {
         }
         self.seen = listing.jobs.keys().cloned().collect();
         let mut news = Vec::from_iter(listing.cancel_error.map(News::Warning));
-        if self.unnamed.drain(..).any(|it| it.is_accepted) {
+        let has_missing = self.unnamed.iter().any(|it| it.is_accepted);
+        self.unnamed.retain(|it| at < it.due_at && !it.is_accepted);
+        if !self.unnamed.is_empty() {
+            self.poll_soon();
+        }
+        if has_missing {
             let why = "sbatch has succeeded, but squeue does not list the job";
             news.push(News::Failure(why.into()));
         }
@@ -414,5 +425,23 @@ impl Jobs {
         }
         (self.all).retain(|_, job| job.has_node() || !job.state().is_over());
         news
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_may_appear_after_sbatch_has_timed_out() {
+        let mut jobs = Jobs::new(300.0);
+        assert!(matches!(jobs.next_call(true, 0.0), Some(Call::Submit)));
+        let (why, is_busy) = (String::new(), true);
+        jobs.on_reply(Reply::Submitted(Submission::Failed { why, is_busy }), 0.0);
+        for (now, pending) in [(0.0, 1), (LATE_S, 0)] {
+            assert!(matches!(jobs.next_call(true, now), Some(Call::List { .. })));
+            jobs.on_reply(Reply::Listed(Ok(Listing::default())), now);
+            assert_eq!(jobs.pending(), pending, "at {now} s");
+        }
     }
 }
