@@ -103,7 +103,7 @@ impl Writer {
             Some(Known::Copy(copy)) => {
                 if **copy != *page {
                     let is_difference =
-                        self.compresses && self.writes_differences && is_similar(&**copy, page);
+                        self.compresses && self.writes_differences && is_similar(copy, page);
                     let flag = if is_difference { DIFFERENCE } else { 0 };
                     encode(address | flag, copy, page, &mut self.block);
                     copy.copy_from_slice(page);
