@@ -5,7 +5,7 @@
 //! script. A job is cancelled only if the listing just before has shown it with the mark, since
 //! a controller that loses its state assigns the same IDs again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::allocations::policy::calls::{Call, Listed, Listing, Reply, State, Submission};
 
@@ -39,6 +39,18 @@ pub trait Machine {
     fn uid(&self) -> u32;
 }
 
+/// Slurm assigns no ID again within this time, by default.
+const MIN_JOB_AGE_S: f64 = 300.0;
+
+/// What identifies a job whose ID sbatch has printed. Its mark is missing if the site's wrapper has
+/// copied the script, and the user has given a comment.
+enum Evidence {
+    /// It has not been listed yet. In seconds since the epoch.
+    SubmittedAt(f64),
+    /// Its script and comment, as first listed.
+    Marks(String),
+}
+
 #[derive(Default)]
 pub struct Client {
     pub mark: String,
@@ -48,6 +60,7 @@ pub struct Client {
     arguments: Vec<String>,
     /// sbatch's latest warning, without the numbers that differ between jobs.
     warning: String,
+    submitted: BTreeMap<String, Evidence>,
 }
 
 impl Client {
@@ -93,6 +106,8 @@ impl Client {
         if id.is_some() && !cluster.is_empty() {
             self.clusters.insert(cluster.into());
         }
+        let evidence = Evidence::SubmittedAt(machine.seconds_since_epoch());
+        self.submitted.extend(id.clone().zip(Some(evidence)));
         let warning = printed.stderr.trim().replace('\n', "; ");
         let kind = warning.replace(|it: char| it.is_ascii_digit(), "");
         let is_new = !kind.is_empty() && std::mem::replace(&mut self.warning, kind.clone()) != kind;
@@ -102,16 +117,14 @@ impl Client {
 
     /// Lists the marked jobs, and then cancels those that `cancels` selects by their IDs.
     pub fn list(
-        &self,
+        &mut self,
         machine: &mut impl Machine,
         cancels: impl Fn(&str) -> bool,
     ) -> Result<Listing, String> {
         let mut listing = Listing::default();
-        let named = self
-            .clusters
-            .iter()
-            .map(|it| Some(format!("--clusters={it}")));
-        for cluster in named.chain(self.clusters.is_empty().then_some(None)) {
+        let clusters = self.clusters.clone();
+        let named = clusters.iter().map(|it| Some(format!("--clusters={it}")));
+        for cluster in named.chain(clusters.is_empty().then_some(None)) {
             let mut args = Vec::from_iter(cluster.clone());
             args.extend(["--noheader", "--all", "--states=all", FORMAT].map(String::from));
             args.push(format!("--user={}", machine.uid()));
@@ -128,24 +141,43 @@ impl Client {
                 listing.cancel_error = listing.cancel_error.or(error);
             }
         }
+        self.submitted.retain(|id, _| listing.jobs.contains_key(id));
         Ok(listing)
     }
 
     /// Cancels all marked jobs but the `spared` ones.
-    pub fn cancel_all(&self, machine: &mut impl Machine, spared: &[String]) -> Result<(), String> {
+    pub fn cancel_all(
+        &mut self,
+        machine: &mut impl Machine,
+        spared: &[String],
+    ) -> Result<(), String> {
         let listing = self.list(machine, |id| spared.iter().all(|it| it != id))?;
         listing.cancel_error.map_or(Ok(()), Err)
     }
 
-    /// `None` unless the line is that of a marked job.
-    fn parse<'a>(&self, line: &'a str, now: f64) -> Option<(&'a str, Listed)> {
+    fn is_own(&mut self, id: &str, marks: &str, now: f64) -> bool {
+        // Another cluster may have a job with the same ID.
+        let has_one_cluster = self.clusters.len() <= 1;
+        let is_submitted = match self.submitted.get_mut(id).filter(|_| has_one_cluster) {
+            Some(Evidence::Marks(first)) => first == marks,
+            Some(Evidence::SubmittedAt(at)) if now - *at < MIN_JOB_AGE_S => {
+                (self.submitted).insert(id.into(), Evidence::Marks(marks.into()));
+                true
+            }
+            _ => false,
+        };
+        is_submitted || marks.contains(&self.mark)
+    }
+
+    /// `None` unless the line is that of one of the cluster's jobs.
+    fn parse<'a>(&mut self, line: &'a str, now: f64) -> Option<(&'a str, Listed)> {
         let fields = Vec::from_iter(line.trim().splitn(9, '|'));
         let [id, state, cpus, nodes, start, end, left, reason, marks] = fields[..] else {
             return None;
         };
         // Arrays and heterogeneous jobs have a suffix.
         let plain = id.split(['_', '+']).next()?;
-        if !marks.contains(&self.mark) || plain.parse::<u64>().is_err() {
+        if plain.parse::<u64>().is_err() || !self.is_own(plain, marks, now) {
             return None;
         }
         let state = parse_state(state, reason);
@@ -211,6 +243,19 @@ mod tests {
         assert_eq!(id("/tmp/copy|mos-1f"), Some("7".into()));
         assert_eq!(id("/a/mos-2e|mos-2e"), None);
         assert_eq!(parse("CLUSTER: other"), None);
+    }
+
+    #[test]
+    fn a_job_without_its_mark_is_known_by_a_new_id_and_then_by_its_script() {
+        let mut client = Client::new("mos-1f".into(), BTreeSet::new());
+        for id in ["7", "8"] {
+            (client.submitted).insert(id.into(), Evidence::SubmittedAt(0.0));
+        }
+        assert!(client.is_own("7", "/tmp/copy|project", 10.0));
+        assert!(client.is_own("7", "/tmp/copy|project", 1e6));
+        assert!(!client.is_own("7", "/home/other.sh|project", 1e6));
+        assert!(!client.is_own("8", "/tmp/copy|project", MIN_JOB_AGE_S));
+        assert!(!client.is_own("9", "/tmp/copy|project", 10.0));
     }
 
     #[test]

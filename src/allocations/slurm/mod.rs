@@ -2,30 +2,29 @@
 
 pub(super) mod client;
 pub mod options;
+mod outputs;
 pub(super) mod reasons;
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, SystemTime};
-use std::{env, fs, io};
+use std::{env, io};
 
 use super::policy::calls::{Call, Listing, Reply, State, Submission};
 use crate::ssh::timed;
 use crate::sys::{spawn, unix};
 use client::{Client, Machine, Printed};
+use outputs::Outputs;
 
 /// For one of Slurm's commands.
 pub const TIMEOUT: Duration = Duration::from_secs(75);
 /// The first argument of the `mos up` that runs [`cancel_later`]. The mark, the clusters and the
 /// spared jobs follow, the last two with commas between them.
 pub const CANCEL_ARGUMENT: &str = "--cancel-jobs";
-/// The lines of a job's output that explain its failure.
-const QUOTED_LINES: usize = 2;
 /// A job whose node has just exited completes within this time, and then counts as a success.
 const EXIT_TIME: Duration = Duration::from_millis(500);
 /// The interval between attempts to cancel the jobs doubles within this range, for three days.
@@ -51,7 +50,7 @@ pub struct Slurm {
 
 struct Worker {
     client: Client,
-    join_file: PathBuf,
+    outputs: Outputs,
     /// For the first job that is accepted.
     warning: Option<String>,
     may_have_jobs: bool,
@@ -118,11 +117,11 @@ impl Slurm {
     /// Waits for the running call, cancels all jobs but the `spared` ones, and removes their output.
     pub fn finish(self, spared: &[String]) -> Result<(), Box<Remaining>> {
         drop(self.calls);
-        let Ok(worker) = self.thread.join() else {
+        let Ok(mut worker) = self.thread.join() else {
             return Ok(());
         };
         let result = worker.cancel_all(spared);
-        take_outputs(&worker.join_file, &Listing::default());
+        worker.outputs.take(&Listing::default());
         match result {
             Err(why) if worker.may_have_jobs => Err(Box::new(Remaining {
                 why,
@@ -141,15 +140,15 @@ impl Worker {
         let mark = request.script.file_name().unwrap_or_default();
         let clusters = options::clusters(&request.options, variable);
         let mut client = Client::new(mark.display().to_string(), clusters);
-        let output = request.join_file.to_string_lossy().replace('%', "%%") + ".%j.out";
+        let outputs = Outputs::new(request.join_file);
         client.set_request(
-            &output,
+            &outputs.pattern(),
             request.options,
             request.script.display().to_string(),
         );
         Worker {
             client,
-            join_file: request.join_file,
+            outputs,
             warning,
             may_have_jobs: false,
         }
@@ -158,19 +157,21 @@ impl Worker {
     fn execute(&mut self, call: Call) -> Reply {
         let mut reply = self.client.execute(call, &mut ThisMachine);
         match &mut reply {
-            Reply::Submitted(Submission::Accepted { warnings, .. }) => {
+            Reply::Submitted(Submission::Accepted { id, warnings }) => {
+                self.outputs.add(id.iter());
                 self.may_have_jobs = true;
                 warnings.extend(self.warning.take());
             }
             Reply::Submitted(Submission::Failed { is_busy, .. }) => self.may_have_jobs |= *is_busy,
-            Reply::Listed(Ok(listing)) => listing.outputs = take_outputs(&self.join_file, listing),
+            Reply::Listed(Ok(listing)) => listing.outputs = self.outputs.take(listing),
             Reply::Listed(Err(_)) => {}
         }
         reply
     }
 
-    fn cancel_all(&self, spared: &[String]) -> Result<(), String> {
+    fn cancel_all(&mut self, spared: &[String]) -> Result<(), String> {
         let mut jobs = self.client.list(&mut ThisMachine, |_| false)?.jobs;
+        self.outputs.add(jobs.keys());
         jobs.retain(|id, it| !it.state.is_over() && !spared.contains(id));
         if jobs.is_empty() {
             return Ok(());
@@ -181,28 +182,6 @@ impl Worker {
     }
 }
 
-/// Removes the output of the jobs that have ended, and returns the last lines of each.
-fn take_outputs(join_file: &Path, listing: &Listing) -> BTreeMap<String, String> {
-    let prefix = format!("{}.", join_file.file_name().unwrap_or_default().display());
-    let has_ended = |id: &str| {
-        let job = listing.jobs.get(id);
-        job.is_none_or(|it| it.state.is_over() || it.state == State::Completing)
-    };
-    let take = |entry: fs::DirEntry| {
-        let name = entry.file_name().display().to_string();
-        let id = name.strip_prefix(&prefix)?.strip_suffix(".out");
-        let id = id.filter(|it| it.parse::<u64>().is_ok() && has_ended(it))?;
-        let bytes = fs::read(entry.path()).unwrap_or_default();
-        let _ = fs::remove_file(entry.path());
-        let text = String::from_utf8_lossy(&bytes);
-        let lines = Vec::from_iter(text.trim().lines());
-        let end = lines[lines.len().saturating_sub(QUOTED_LINES)..].join("; ");
-        Some((id.to_owned(), end))
-    };
-    let entries = join_file.parent().and_then(|it| fs::read_dir(it).ok());
-    (entries.into_iter().flatten().flatten().filter_map(take)).collect()
-}
-
 impl Remaining {
     /// What the user is told if [`Remaining::persist`] follows.
     pub fn notice(&self) -> String {
@@ -210,7 +189,7 @@ impl Remaining {
         format!("{why}; a background process cancels the jobs when Slurm answers again")
     }
 
-    pub fn persist(&self) {
+    pub fn persist(mut self) {
         let intervals = std::iter::successors(Some(FIRST_RETRY), |it| Some(MAX_RETRY.min(2 * *it)));
         for interval in intervals.take(RETRIES) {
             thread::sleep(interval);

@@ -129,7 +129,7 @@ impl Service {
         // Node 1 closes the stream when it has that message. Orders may still precede the end.
         self.stream.socket.set_read_timeout(Some(CLOSE_TIMEOUT))?;
         let closed = io::copy(&mut &self.stream.socket, &mut io::sink());
-        remaining.iter().for_each(|it| it.persist());
+        remaining.into_iter().for_each(|it| it.persist());
         closed.map(drop)
     }
 
