@@ -50,6 +50,14 @@ pub(crate) fn timeout_for_room() -> Duration {
     }
 }
 
+/// How long a process now waits for a silent node. A manager that has been killed declares none lost.
+pub(crate) fn timeout_for_node() -> Duration {
+    match timeout() {
+        UNLIMITED if !joining::is_thawing(&Paths::from_env()) => timeout_for_room(),
+        timeout => timeout,
+    }
+}
+
 /// What a user is told when `node` becomes unreachable.
 pub(crate) fn notice(node: impl Into<IpAddr>) -> String {
     let node = label(node.into());
@@ -74,7 +82,7 @@ pub(crate) fn label(node: IpAddr) -> String {
 }
 
 fn limit() -> String {
-    match timeout().as_secs() {
+    match timeout_for_node().as_secs() {
         MAX_SECONDS => String::new(),
         seconds @ ..120 => format!(" up to {seconds} seconds"),
         seconds => format!(" up to {} minutes", seconds / 60),

@@ -132,7 +132,7 @@ impl Outages {
 
 impl Watched {
     fn update(&mut self, tree: &Tree, pid: Pid, node: Ipv4Addr) -> io::Result<()> {
-        let timeout = outage::at_home(config::outage::timeout());
+        let timeout = outage::at_home(config::outage::timeout_for_node());
         let (mut monitors, mut is_open, mut is_cancelled) = (HashMap::new(), false, false);
         let is_removed = self.state == State::Unreachable
             && removal::is_removed(&config::Paths::from_env(), node);
