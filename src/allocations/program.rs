@@ -6,7 +6,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, linkat};
+use rustix::fs::{AtFlags, CWD, linkat, statvfs};
+use rustix::process::{Resource, getrlimit};
 
 use crate::ssh::build_id_of;
 use crate::sys::unix;
@@ -17,6 +18,10 @@ const BINARY: &str = "mos";
 const SCRIPT: &str = "mos-job-";
 /// The length of the random part of that name.
 const MARK_DIGITS: usize = 16;
+/// The binary is copied only if the filesystem has room for this many copies, and the quota for
+/// this many more.
+const MIN_FREE_COPIES: u64 = 20;
+const TRIAL_COPIES: usize = 4;
 
 /// Removes the directory when it is dropped.
 pub struct Directory(PathBuf);
@@ -30,6 +35,13 @@ fn beside(join_file: &Path) -> PathBuf {
 fn is_own(directory: &Path) -> bool {
     let status = directory.symlink_metadata();
     status.is_ok_and(|it| it.is_dir() && it.uid() == unix::euid())
+}
+
+fn copy_to(binary: &Path) -> io::Result<fs::File> {
+    fs::copy(OWN_BINARY, binary)?;
+    let file = fs::File::open(binary)?;
+    // NFS reports an exceeded quota late.
+    file.sync_all().map(|()| file)
 }
 
 /// The binary beside a join file, if it is this `build`.
@@ -65,12 +77,30 @@ impl Directory {
     pub fn add_binary(&self) -> io::Result<PathBuf> {
         let binary = self.0.join(BINARY);
         if linkat(CWD, OWN_BINARY, CWD, &binary, AtFlags::SYMLINK_FOLLOW).is_err() {
-            let copy = fs::copy(OWN_BINARY, &binary);
-            // NFS reports an exceeded quota late.
-            let copy = copy.and_then(|_| fs::File::open(&binary)?.sync_all());
-            copy.inspect_err(|_| drop(fs::remove_file(&binary)))?;
+            self.copy_binary(&binary)
+                .inspect_err(|_| drop(fs::remove_file(&binary)))?;
         }
         Ok(binary)
+    }
+
+    /// Fails unless the program's own files have room afterwards. Only a trial shows a quota.
+    fn copy_binary(&self, binary: &Path) -> io::Result<()> {
+        let (len, space) = (fs::metadata(OWN_BINARY)?.len(), statvfs(&self.0)?);
+        if getrlimit(Resource::Fsize)
+            .current
+            .is_some_and(|it| it < len)
+        {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        if space.f_bavail.saturating_mul(space.f_frsize) < MIN_FREE_COPIES * len {
+            return Err(io::Error::other("little space is left"));
+        }
+        let mut trials = Vec::new();
+        for _ in 0..TRIAL_COPIES {
+            trials.push(copy_to(binary)?);
+            fs::remove_file(binary)?;
+        }
+        copy_to(binary).map(drop)
     }
 
     /// Returns its pathname, which is unique.

@@ -165,10 +165,8 @@ fn local_access(agent: &mut Link, options: &Options, events: Sender<Event>) -> i
     };
     listener.start(sockets)?;
     let prepared = script::prepare(&written.0, options.sbatch.clone())?;
-    if let Err(why) = prepared.binary {
-        eprintln!(
-            "mos up: warning: cannot copy mos to {why}; do not upgrade it while the cluster runs"
-        );
+    if let Some(warning) = prepared.warning() {
+        eprintln!("mos up: warning: {warning}");
     }
     Ok(Access {
         join_command: script::join_command(&std::env::current_exe()?, &written.0),

@@ -17,6 +17,15 @@ pub struct Prepared {
     pub request: Option<Request>,
 }
 
+impl Prepared {
+    pub fn warning(&self) -> Option<String> {
+        let why = self.binary.as_ref().err()?;
+        Some(format!(
+            "cannot copy mos to {why}; do not upgrade it while the cluster runs"
+        ))
+    }
+}
+
 pub fn join_command(program: &Path, file: &Path) -> String {
     let [program, file] = [program, file].map(|it| quoted(&it.into()));
     format!("{program} up --join {file}")
@@ -33,10 +42,11 @@ pub fn prepare(file: &Path, options: Option<Vec<String>>) -> io::Result<Prepared
         text += &format!("export PATH=\"$PATH\":{}\n", quoted(&bin.into()));
     }
     if let Ok(binary) = &binary {
-        // The job's machine may not share the directory, or mount it noexec.
+        // The job's machine may not share the directory, or forbid executing its files.
         let [directory, program] = [directory.path(), binary].map(|it| quoted(&it.into()));
         let command = join_command(binary, file);
-        text += &format!("[ -O {directory} ] && [ -x {program} ] && exec {command} --submitted\n");
+        text += &format!("[ -O {directory} ] && {program} --version >/dev/null 2>&1 && ");
+        text += &format!("exec {command} --submitted\n");
     }
     text += &format!(
         "exec {} --submitted\n",

@@ -96,9 +96,13 @@ fn serve(setup: Setup, mut session: &UnixStream) -> io::Result<()> {
     let hub = Hub::start(&node.paths, &file)?;
     let root = node.paths.root();
     let [program, quoted_root] = [&program, root].map(|it| quoted(&it.into()));
+    let warnings = [
+        prepared.warning(),
+        crate::applets::up::limits::relay_warning(),
+    ];
     let ready = Ready {
         port,
-        warning: crate::applets::up::limits::relay_warning(),
+        warning: (warnings.into_iter().flatten()).reduce(|first, it| format!("{first}; {it}")),
         join_command,
         root: root.into(),
         carrier_command: format!("{program} mosd --root {quoted_root} --stdio"),
