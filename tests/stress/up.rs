@@ -242,10 +242,13 @@ fn cpu_time_limits_are_enforced_and_named() {
     let lines = [
         "an inherited limit counts only the time at home",
         "the job's own limit counts all",
-        "a node's limit counts all",
+        "a limit that was passed on counts all",
+        "a program may raise its soft limit",
+        "a node's own limit counts only the time there",
         "a node's kernel is not evaded",
         "a process at home is warned",
         "a process of mos is watched",
+        "the copy of mos leaves room for results",
         "other limits are named",
     ];
     expect_long("cpu_limits", &[("ALL_LIMITS", "1")], &lines);

@@ -1,7 +1,7 @@
 //! Tells the warden about the CPU time limit of an allocation, which guests inherit from mosd.
 //!
-//! The warden applies it to a process's time on all nodes. This node's kernel may act first, because
-//! it counts ticks and the warden's total lags. The warden then signals the process at home.
+//! If it is the login node's limit, the warden applies it to a process's time on all nodes. This node's
+//! kernel may act first, because it counts ticks and the warden's total lags. The warden then signals the process at home.
 
 use std::sync::LazyLock;
 use std::time::Duration;

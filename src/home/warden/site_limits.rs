@@ -51,6 +51,8 @@ pub(super) enum Source {
     Job,
     /// The allocation in which the process runs.
     Node,
+    /// The same, if its limit is that of the login node.
+    PassedOn,
     Login,
 }
 
@@ -155,7 +157,8 @@ impl SiteLimits {
         let origin = match source {
             Source::Job => "; it counts the time on all nodes",
             Source::Login => " of this machine",
-            Source::Node => {
+            Source::Node => ", which its allocation has",
+            Source::PassedOn => {
                 ", which its allocation has; Slurm passes on that of the login node, \
                  unless sbatch has --propagate=NONE"
             }

@@ -42,7 +42,15 @@ echo "the job's own limit counts all"
 # Slurm passes on the soft limit. The kernel of neither node sees that much time.
 run 3:100 3:unlimited 2 152 $burn @2 2 @3 2.5
 says "(python3) has reached the CPU time limit of 3 s (ulimit -t), which its allocation has"
-echo "a node's limit counts all"
+echo "a limit that was passed on counts all"
+
+run 2:100 2:100 1 0 prlimit --cpu=100: $burn @2 3.2
+says finished
+echo "a program may raise its soft limit"
+
+run unlimited 2 1 0 $burn 2.5 @2 1
+says finished
+echo "a node's own limit counts only the time there"
 
 # The node's kernel acts before the next report. Neither a return nor a recovery may follow.
 for limit in 152,2:unlimited 137,2; do
@@ -65,6 +73,20 @@ tell job TERM
 ended job
 ended node1
 echo "a process of mos is watched"
+
+# The directory is on another filesystem than mos, so mos would be copied.
+on 1 sh -c 'mkdir /run/small && mount -t tmpfs -o mode=1777,size=$(($(stat -Lc %s "$(command -v mos)") + 500000)) small /run/small'
+for limit in unlimited,"little space is left" 5000000,"file too large"; do
+    start job 1 prlimit --fsize="${limit%,*}" mos up --listen /run/small/join -- dd if=/dev/zero of=/run/small/result bs=1M count=1
+    logs job "run this on it"
+    on 1 sh -c 'cp -p /run/small/join /run/home/tester/join'
+    start node1 2 mos up --join join --cpus 1
+    ended job 0
+    says "warning: cannot copy mos to .*: ${limit#*,}"
+    ended node1
+    on 1 rm /run/home/tester/join
+done
+echo "the copy of mos leaves room for results"
 
 machine 3 /bin/sh 2001
 on 3 sh -c 'prlimit --pid $(pgrep -o -x sshd) --cpu=600'

@@ -22,13 +22,23 @@ impl Warden {
         }
     }
 
-    /// `counted_s` is only the time since the arrival, so each migration would evade a limit on it.
-    pub(crate) fn enforce_node_cpu_limit(&mut self, pid: Pid, limit: CpuLimit, counted_s: u64) {
+    /// `counted_s` is only the time since the arrival. If Slurm has passed on the login node's limit,
+    /// each migration would evade that.
+    pub(crate) fn enforce_node_cpu_limit(&mut self, pid: Pid, mut limit: CpuLimit, counted_s: u64) {
+        let login = self.site_limits.login;
         // A process with a mailbox can have a host on the login node.
-        let (used_s, source) = match self.tree.is(pid, |it| it.node() == Some(self.home())) {
-            true => (counted_s, Source::Login),
-            false => (counted_s.max(self.total_time(pid).as_secs()), Source::Node),
+        let (used_s, source) = if self.tree.is(pid, |it| it.node() == Some(self.home())) {
+            (counted_s, Source::Login)
+        } else if limit.soft == login.soft {
+            let total_s = self.total_time(pid).as_secs();
+            (counted_s.max(total_s), Source::PassedOn)
+        } else {
+            (counted_s, Source::Node)
         };
+        // The process has raised its soft limit. The kernel adds a second with each SIGXCPU.
+        if CpuLimit::of(pid.0).soft > login.soft.max(local_time(pid).as_secs() + 1) {
+            limit.soft = u64::MAX;
+        }
         self.enforce_cpu_limit(pid, used_s, limit, source);
     }
 
