@@ -103,11 +103,11 @@ impl Directory {
         copy_to(binary).map(drop)
     }
 
-    /// Returns its pathname, which is unique.
+    /// Returns its pathname, whose last part is unique and ends the script too.
     pub fn add_script(&self, text: &str) -> io::Result<PathBuf> {
         let name = format!("{SCRIPT}{:0MARK_DIGITS$x}", unix::random_u64());
-        let script = self.0.join(name);
-        fs::write(&script, text).map(|()| script)
+        let script = self.0.join(&name);
+        fs::write(&script, format!("{text}# {name}\n")).map(|()| script)
     }
 }
 

@@ -101,6 +101,7 @@ mod site {
             "a job without an ID joins",
             "a job that was accepted after a timeout joins",
             "a cancelled pending job is replaced",
+            "a job whose listing lacks the mark is found",
             "other jobs are left alone",
         ];
         expect("listings", &lines);

@@ -39,18 +39,6 @@ pub trait Machine {
     fn uid(&self) -> u32;
 }
 
-/// Slurm assigns no ID again within this time, by default.
-const MIN_JOB_AGE_S: f64 = 300.0;
-
-/// What identifies a job whose ID sbatch has printed. Its mark is missing if the site's wrapper has
-/// copied the script, and the user has given a comment.
-enum Evidence {
-    /// It has not been listed yet. In seconds since the epoch.
-    SubmittedAt(f64),
-    /// Its script and comment, as first listed.
-    Marks(String),
-}
-
 #[derive(Default)]
 pub struct Client {
     pub mark: String,
@@ -60,7 +48,9 @@ pub struct Client {
     arguments: Vec<String>,
     /// sbatch's latest warning, without the numbers that differ between jobs.
     warning: String,
-    submitted: BTreeMap<String, Evidence>,
+    /// The IDs that sbatch has printed, and whether Slurm has shown the mark in that job's script. A
+    /// listing lacks the mark if the site's wrapper has copied the script, and the user has given a comment.
+    submitted: BTreeMap<String, bool>,
 }
 
 impl Client {
@@ -106,8 +96,7 @@ impl Client {
         if id.is_some() && !cluster.is_empty() {
             self.clusters.insert(cluster.into());
         }
-        let evidence = Evidence::SubmittedAt(machine.seconds_since_epoch());
-        self.submitted.extend(id.clone().zip(Some(evidence)));
+        self.submitted.extend(id.clone().zip(Some(false)));
         let warning = printed.stderr.trim().replace('\n', "; ");
         let kind = warning.replace(|it: char| it.is_ascii_digit(), "");
         let is_new = !kind.is_empty() && std::mem::replace(&mut self.warning, kind.clone()) != kind;
@@ -131,7 +120,15 @@ impl Client {
             let printed = machine.run("squeue", &args)?.stdout;
             let now = machine.seconds_since_epoch();
             let mut ids = Vec::new();
-            for (id, listed) in printed.lines().filter_map(|it| self.parse(it, now)) {
+            for line in printed.lines() {
+                let Some((id, listed)) = self.parse(line, now) else {
+                    continue;
+                };
+                if !line.contains(&self.mark)
+                    && !self.has_marked_script(machine, cluster.as_deref(), id, &listed.state)?
+                {
+                    continue;
+                }
                 ids.extend((!listed.state.is_over() && cancels(id)).then(|| id.to_owned()));
                 listing.jobs.insert(id.into(), listed);
             }
@@ -155,29 +152,43 @@ impl Client {
         listing.cancel_error.map_or(Ok(()), Err)
     }
 
-    fn is_own(&mut self, id: &str, marks: &str, now: f64) -> bool {
-        // Another cluster may have a job with the same ID.
-        let has_one_cluster = self.clusters.len() <= 1;
-        let is_submitted = match self.submitted.get_mut(id).filter(|_| has_one_cluster) {
-            Some(Evidence::Marks(first)) => first == marks,
-            Some(Evidence::SubmittedAt(at)) if now - *at < MIN_JOB_AGE_S => {
-                (self.submitted).insert(id.into(), Evidence::Marks(marks.into()));
-                true
-            }
-            _ => false,
+    /// Asks each time, since a controller that has lost its state assigns the ID again.
+    fn has_marked_script(
+        &mut self,
+        machine: &mut impl Machine,
+        cluster: Option<&str>,
+        id: &str,
+        state: &State,
+    ) -> Result<bool, String> {
+        let was_marked = self.submitted.get(id) == Some(&true);
+        // Slurm no longer has its script.
+        if state.is_over() || *state == State::Completing {
+            return Ok(was_marked);
+        }
+        let words = cluster
+            .into_iter()
+            .chain(["write", "batch_script", id, "-"]);
+        let is_marked = match machine.run("scontrol", &Vec::from_iter(words.map(String::from))) {
+            Ok(script) => script.stdout.contains(&self.mark),
+            Err(why) if was_marked || BUSY.iter().any(|it| why.contains(it)) => return Err(why),
+            Err(_) => false,
         };
-        is_submitted || marks.contains(&self.mark)
+        if is_marked {
+            self.submitted.insert(id.into(), true);
+        }
+        Ok(is_marked)
     }
 
-    /// `None` unless the line is that of one of the cluster's jobs.
-    fn parse<'a>(&mut self, line: &'a str, now: f64) -> Option<(&'a str, Listed)> {
+    /// `None` unless the line has the mark, or an ID that sbatch has printed.
+    fn parse<'a>(&self, line: &'a str, now: f64) -> Option<(&'a str, Listed)> {
         let fields = Vec::from_iter(line.trim().splitn(9, '|'));
         let [id, state, cpus, nodes, start, end, left, reason, marks] = fields[..] else {
             return None;
         };
         // Arrays and heterogeneous jobs have a suffix.
         let plain = id.split(['_', '+']).next()?;
-        if plain.parse::<u64>().is_err() || !self.is_own(plain, marks, now) {
+        let may_be_own = marks.contains(&self.mark) || self.submitted.contains_key(plain);
+        if !may_be_own || plain.parse::<u64>().is_err() {
             return None;
         }
         let state = parse_state(state, reason);
@@ -243,19 +254,6 @@ mod tests {
         assert_eq!(id("/tmp/copy|mos-1f"), Some("7".into()));
         assert_eq!(id("/a/mos-2e|mos-2e"), None);
         assert_eq!(parse("CLUSTER: other"), None);
-    }
-
-    #[test]
-    fn a_job_without_its_mark_is_known_by_a_new_id_and_then_by_its_script() {
-        let mut client = Client::new("mos-1f".into(), BTreeSet::new());
-        for id in ["7", "8"] {
-            (client.submitted).insert(id.into(), Evidence::SubmittedAt(0.0));
-        }
-        assert!(client.is_own("7", "/tmp/copy|project", 10.0));
-        assert!(client.is_own("7", "/tmp/copy|project", 1e6));
-        assert!(!client.is_own("7", "/home/other.sh|project", 1e6));
-        assert!(!client.is_own("8", "/tmp/copy|project", MIN_JOB_AGE_S));
-        assert!(!client.is_own("9", "/tmp/copy|project", 10.0));
     }
 
     #[test]

@@ -196,6 +196,10 @@ impl Machine for Slurm {
             _ if !self.is_up() => Err("Unable to contact slurm controller (connect failure)")?,
             "sbatch" => self.sbatch(args)?,
             "squeue" => self.squeue(),
+            "scontrol" => {
+                let job = self.jobs.iter().find(|it| it.id.to_string() == args[2]);
+                job.ok_or("Invalid job id specified")?.marks.clone()
+            }
             _ => {
                 self.scancel(args);
                 String::new()

@@ -27,6 +27,20 @@ echo "a cancelled pending job is replaced"
 
 finish pool
 await has_jobs PENDING
+
+mkdir /run/bed/wrapper
+cat >/run/bed/wrapper/sbatch <<END
+#!/bin/bash
+exec $(command -v sbatch) "\${@:1:\$#-1}" <"\${!#}"
+END
+chmod -R a+rx /run/bed/wrapper
+start wrapped 1 env PATH="/run/bed/wrapper:$PATH" mos up --sbatch '--hold --comment=mine' -- true
+logs wrapped "JobHeldUser"
+tell wrapped TERM
+ended wrapped
+await has_jobs PENDING
+echo "a job whose listing lacks the mark is found"
+
 is_in_state "$foreign" PENDING || fail "another job was cancelled"
 scancel "$foreign"
 is_over
