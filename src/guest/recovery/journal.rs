@@ -18,7 +18,7 @@ use crate::wire::channel::{INLINE_IN, PARKING};
 use crate::wire::warden::{CompactJournal, JournalMayGrow};
 
 const MAX_REQUEST: usize = (PARKING - INLINE_IN) as usize;
-/// Home compacts the records when the superseded ones exceed this size plus half of the others.
+/// Home compacts the records when the superseded ones exceed both this size and half of the others.
 const MIN_SUPERSEDED: u64 = 1 << 20;
 /// If home does not, the log starts anew when it exceeds this size plus this multiple of the memory
 /// that it holds. It waits for the budget until it has twice that.
@@ -189,7 +189,7 @@ impl Log {
     ) -> Result<Option<u64>, PointError> {
         let saved = total(&point.saved);
         let needed = self.writer.compacted_len(saved);
-        let limit = self.compact_at.max(needed + needed / 2 + MIN_SUPERSEDED);
+        let limit = self.compact_at.max(needed + MIN_SUPERSEDED.max(needed / 2));
         let is_due = account.budget.has_job == Some(true)
             && self.stored + self.writer.output.len() as u64 > limit;
         if !is_due {
