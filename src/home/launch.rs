@@ -218,10 +218,30 @@ pub fn exec_native(program: &[OsString]) -> (i32, String) {
 
 /// Like [`exec_native`], for the program and arguments in `options`.
 pub fn exec_native_with(options: &Options) -> (i32, String) {
-    // Outside of mosrun there is nothing to leave.
-    let _ = interface_open("mosnative", 1, 1);
+    // Any other error means that there is nothing to leave, as outside of mosrun.
+    if become_native().is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {
+        return (
+            start::NOT_STARTED,
+            "cannot return to the home node".to_owned(),
+        );
+    }
     mark::set(None);
     become_program(options)
+}
+
+/// Has the warden ignore this process, after any migration in progress and a return home. Fails
+/// with `EBUSY` if the process cannot return.
+pub(crate) fn become_native() -> io::Result<()> {
+    loop {
+        match interface_open("mosnative", 1, 1) {
+            Err(busy) if busy.kind() == io::ErrorKind::ResourceBusy => {
+                interface_open("migrate", 1, 0).map_err(|_| busy)?;
+                // That returns at once if the mover has not stopped the process yet.
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            result => return result.map(drop),
+        }
+    }
 }
 
 fn become_program(options: &Options) -> (i32, String) {

@@ -266,6 +266,27 @@ END
     );
 }
 
+/// A migration may be in progress when mosnative starts.
+#[test]
+fn a_native_program_never_becomes_a_guest() {
+    scripts::shaken(
+        r#"
+        cd $MOSIX_ROOT; touch started
+        for round in $(seq 40); do
+            mosrun sh -c 'exec mosnative sh -c "echo \$\$ >>started; exec sleep 1000"' &
+        done
+        all_started() { [ $(wc -l <started) = 40 ]; }
+        until_ok all_started
+        for p in $(cat started); do
+            until_ok grep -x sleep /proc/$p/comm
+            # A deputy has a connection to its host.
+            ! ls -l /proc/$p/fd | grep socket: || fail "$p is remote"
+        done
+        kill $(cat started); wait
+        "#,
+    );
+}
+
 /// What is not there is as good as down; but if mosd cannot be asked, nobody knows.
 #[test]
 fn a_program_may_start_here_if_there_is_no_such_node() {

@@ -127,7 +127,7 @@ impl Job<'_> {
             (Err(why), None) => return Err(why),
             (Err(why), Some(standby)) => {
                 // Requests for the pid of mosrun must reach the warden in the namespace.
-                interface_open("mosnative", 1, 1)?;
+                launch::become_native()?;
                 return standby
                     .activate(tree)
                     .map_err(|error| both_failed(&why, &error));

@@ -315,6 +315,13 @@ impl Warden {
             Ask::Fail(errno) => Response::Error(errno),
             // No host would serve its mailboxes.
             Ask::Native(true) if self.mailboxes.are_used_by(pid) => Response::Error(abi::EMFILE),
+            // A native program would stay wherever the migration takes it.
+            Ask::Native(true)
+                if self.tree.is(pid, |it| !it.is_home())
+                    || self.movers.departure(pid).is_some() =>
+            {
+                Response::Error(abi::EBUSY)
+            }
             Ask::Native(native) => {
                 self.tree.update(pid, |process| process.set_native(native));
                 returns(0)
