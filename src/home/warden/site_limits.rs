@@ -64,6 +64,8 @@ struct Watched {
 pub(super) struct SiteLimits {
     /// Counts only the time used on this machine.
     pub login: CpuLimit,
+    /// The highest soft limit on CPU time that any process of the job has set.
+    pub highest_requested_s: u64,
     /// The cluster was made for jobs whose user may not know the limits that apply.
     is_enabled: bool,
     watched: HashMap<Pid, Watched>,
@@ -82,6 +84,7 @@ impl SiteLimits {
         let has_limit = is_enabled && [login, CpuLimit::own()] != [CpuLimit::NONE; 2];
         SiteLimits {
             login,
+            highest_requested_s: 0,
             is_enabled,
             watched: HashMap::new(),
             scan_at: has_limit.then_some(now + MIN_INTERVAL),

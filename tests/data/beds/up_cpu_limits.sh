@@ -2,13 +2,15 @@
 . "${scenario%/*}/up_joins.sh"
 ln -s home-1 "$D/home-2"
 bare_machine 2 /bin/sh 2001
-# Each argument is a number of CPU seconds to use, or a node to migrate to.
+# Each argument is a number of CPU seconds to use, a node to migrate to, or "lift" to remove the limit.
 cat >burn.py <<'END'
-import os, subprocess, sys, time
+import os, resource, subprocess, sys, time
 for step in sys.argv[1:]:
     if step.startswith("@"):
         while subprocess.run(["mosmigrate", "--wait", str(os.getpid()), step[1:]], capture_output=True).returncode:
             time.sleep(0.1)
+    elif step == "lift":
+        resource.setrlimit(resource.RLIMIT_CPU, (resource.RLIM_INFINITY,) * 2)
     else:
         end = time.process_time() + float(step)
         while time.process_time() < end:
@@ -47,6 +49,13 @@ echo "a limit that was passed on counts all"
 run 2:100 2:100 1 0 prlimit --cpu=100: $burn @2 3.2
 says finished
 echo "a program may raise its soft limit"
+
+run unlimited 2:unlimited 1 0 prlimit --cpu=unlimited $burn @2 3.2
+says finished
+run unlimited 2:unlimited 1 0 $burn @2 lift 3.2
+says finished
+run unlimited 2:unlimited 1 152 sh -c "prlimit --cpu=1 true; exec $burn @2 3.2"
+echo "a program may lift a node's soft limit, although home has none"
 
 run unlimited 2 1 0 $burn 2.5 @2 1
 says finished
