@@ -1,4 +1,5 @@
-//! The command lines of `sbatch`, `squeue` and `scancel`, and the meaning of their output.
+//! The command lines of `sbatch`, `squeue`, `scancel` and `scontrol write batch_script`, and the
+//! meaning of their output.
 //!
 //! A cluster's jobs have a random *mark* in the pathname of their script, which no option of the
 //! user changes. It is also their default comment, in case a site's wrapper of sbatch copies the
@@ -48,9 +49,20 @@ pub struct Client {
     arguments: Vec<String>,
     /// sbatch's latest warning, without the numbers that differ between jobs.
     warning: String,
-    /// The IDs that sbatch has printed, and whether Slurm has shown the mark in that job's script. A
-    /// listing lacks the mark if the site's wrapper has copied the script, and the user has given a comment.
-    submitted: BTreeMap<String, bool>,
+    /// The IDs that sbatch has printed. A listing lacks the mark if the site's wrapper has copied the
+    /// script, and the user has given a comment.
+    submitted: BTreeMap<String, Script>,
+}
+
+/// What is known of the script of a job that sbatch has accepted.
+#[derive(Clone, Copy, PartialEq)]
+enum Script {
+    Unseen,
+    Marked,
+}
+
+fn is_busy(message: &str) -> bool {
+    BUSY.iter().any(|it| message.contains(it))
 }
 
 impl Client {
@@ -86,7 +98,7 @@ impl Client {
         let printed = match machine.run("sbatch", &self.arguments) {
             Ok(printed) => printed,
             Err(why) => {
-                let is_busy = BUSY.iter().any(|it| why.contains(it));
+                let is_busy = is_busy(&why);
                 return Submission::Failed { why, is_busy };
             }
         };
@@ -96,7 +108,7 @@ impl Client {
         if id.is_some() && !cluster.is_empty() {
             self.clusters.insert(cluster.into());
         }
-        self.submitted.extend(id.clone().zip(Some(false)));
+        self.submitted.extend(id.clone().zip(Some(Script::Unseen)));
         let warning = printed.stderr.trim().replace('\n', "; ");
         let kind = warning.replace(|it: char| it.is_ascii_digit(), "");
         let is_new = !kind.is_empty() && std::mem::replace(&mut self.warning, kind.clone()) != kind;
@@ -160,7 +172,7 @@ impl Client {
         id: &str,
         state: &State,
     ) -> Result<bool, String> {
-        let was_marked = self.submitted.get(id) == Some(&true);
+        let was_marked = self.submitted.get(id) == Some(&Script::Marked);
         // Slurm no longer has its script.
         if state.is_over() || *state == State::Completing {
             return Ok(was_marked);
@@ -170,11 +182,11 @@ impl Client {
             .chain(["write", "batch_script", id, "-"]);
         let is_marked = match machine.run("scontrol", &Vec::from_iter(words.map(String::from))) {
             Ok(script) => script.stdout.contains(&self.mark),
-            Err(why) if was_marked || BUSY.iter().any(|it| why.contains(it)) => return Err(why),
+            Err(why) if was_marked || is_busy(&why) => return Err(why),
             Err(_) => false,
         };
         if is_marked {
-            self.submitted.insert(id.into(), true);
+            self.submitted.insert(id.into(), Script::Marked);
         }
         Ok(is_marked)
     }
