@@ -164,7 +164,7 @@ fn local_access(agent: &mut Link, options: &Options, events: Sender<Event>) -> i
         events,
     };
     listener.start(sockets)?;
-    let prepared = script::prepare(&written.0, options.sbatch.clone())?;
+    let prepared = script::prepare(&written.0, file.home_timeout, options.sbatch.clone())?;
     if let Some(warning) = prepared.warning() {
         eprintln!("mos up: warning: {warning}");
     }

@@ -3,6 +3,7 @@
 use std::env;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use crate::allocations::program::Directory;
 use crate::allocations::slurm::Request;
@@ -32,8 +33,12 @@ pub fn join_command(program: &Path, file: &Path) -> String {
 }
 
 /// `options` are those of sbatch, if jobs are submitted.
-pub fn prepare(file: &Path, options: Option<Vec<String>>) -> io::Result<Prepared> {
-    let directory = Directory::create(file)?;
+pub fn prepare(
+    file: &Path,
+    home_timeout: Duration,
+    options: Option<Vec<String>>,
+) -> io::Result<Prepared> {
+    let directory = Directory::create(file, home_timeout)?;
     let binary = (directory.add_binary()).map_err(|why| named(directory.path(), why));
     let mut text = String::from("#!/bin/sh\n");
     // Under --export=NONE, a job may lack the PATH in which Slurm's commands are.

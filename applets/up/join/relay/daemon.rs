@@ -89,7 +89,7 @@ fn serve(setup: Setup, mut session: &UnixStream) -> io::Result<()> {
     };
     let written = file.write(&home::file_path(setup.file)?)?;
     let program = std::env::current_exe()?;
-    let prepared = script::prepare(&written.0, setup.sbatch)?;
+    let prepared = script::prepare(&written.0, file.home_timeout, setup.sbatch)?;
     // Compute nodes need to share only the directory of the join file.
     let join_command =
         script::join_command(prepared.binary.as_ref().unwrap_or(&program), &written.0);
