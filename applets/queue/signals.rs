@@ -2,8 +2,8 @@
 
 use std::io;
 
+use crate::home::launch;
 use crate::sys::abi::{DefaultAction, bit, default_action};
-use crate::sys::launch::interface_open;
 use crate::sys::process;
 use crate::sys::unix::{self, Fork, SIGKILL};
 
@@ -33,7 +33,7 @@ impl Sentinel {
         }
         // These only keep it out of mosps.
         let _ = process::set_name("mos-sentinel");
-        let _ = interface_open("mosnative", 1, 1);
+        let _ = launch::become_native();
         if unix::die_with_parent(parent, SIGKILL).is_err() {
             std::process::exit(1);
         }

@@ -73,6 +73,17 @@ fn transfers_on_a_busy_pipe_are_logged() {
 }
 
 #[test]
+fn output_that_cannot_be_undone_is_logged() {
+    with_only_required_points(
+        r#"
+        survives shared_file -L; survives shared_pipe -L; finishes duplicate_offset -L
+        finishes blocked_terminal -L
+        fails irreproducible_output "a repeated task has behaved differently"
+        "#,
+    );
+}
+
+#[test]
 fn a_log_outlasts_the_copy_of_the_memory_at_home() {
     with_only_required_points(
         r#"

@@ -173,23 +173,40 @@ impl Guest {
         if current.is_replaying() {
             return self.replay_request(index, call, forward).map(Some);
         }
-        if protection.prefers_point(current, call, forward)?
-            && self.log_request(index, forward, Priority::Replaceable)?
-        {
+        if !protection.is_output_for_log(call) && self.offer_to_log(index, call, forward)? {
             return Ok(None);
         }
-        let current = &mut self.task.current(index);
-        let Some(protection) = self.protection.as_mut().filter(|_| current.has_journal()) else {
-            return Ok(None);
-        };
-        if protection.record(current, call, forward)? {
-            return Ok(None);
-        }
-        protection.before_unlogged_effect(current, call)?;
         self.before_final_request(index, call, forward)
     }
 
-    /// The same for a request that the task log cannot hold.
+    /// Gives a request a point if that fits the budget, and otherwise an entry in the task log. Returns
+    /// false if it needs a point at any cost.
+    fn offer_to_log(
+        &mut self,
+        index: ThreadIndex,
+        call: &Syscall,
+        forward: &mut Forward,
+    ) -> io::Result<bool> {
+        let protection = self.protection.as_mut().expect("it has a journal");
+        if let Some(priority) =
+            protection.point_before_entry(&mut self.task.current(index), call, forward)?
+            && self.log_request(index, forward, priority)?
+        {
+            return Ok(true);
+        }
+        let current = &mut self.task.current(index);
+        let Some(protection) = self.protection.as_mut().filter(|_| current.has_journal()) else {
+            return Ok(true);
+        };
+        if protection.record(current, call, forward)? {
+            return Ok(true);
+        }
+        protection
+            .before_unlogged_effect(current, call)
+            .map(|()| false)
+    }
+
+    /// Precedes a request that the task log cannot hold, or holds only as a last resort.
     fn before_final_request(
         &mut self,
         index: ThreadIndex,
@@ -215,6 +232,11 @@ impl Guest {
             }
             if let Some(output) = protection.as_output(current, call)?
                 && self.before_output(index, &output, forward)?
+            {
+                return Ok(None);
+            }
+            if (self.protection.as_ref()).is_some_and(|it| it.is_output_for_log(call))
+                && self.offer_to_log(index, call, forward)?
             {
                 return Ok(None);
             }

@@ -66,7 +66,8 @@ fn use_short_pieces(current: &mut Current, sent: &Forwarded) -> io::Result<()> {
         return Ok(());
     }
     if sockets::is_stream(current.deputy(), fd.arg())? {
-        current.fds_mut().get_mut(fd).medium = Some(Medium::Stream);
+        let socket = current.fds_mut().get_mut(fd);
+        (socket.medium, socket.is_stream_socket) = (Some(Medium::Stream), true);
     }
     current.collect_signals()
 }

@@ -203,6 +203,9 @@ impl Protection {
             return Ok(need);
         }
         let need = classify::classify(current, call, usage, (mm, &self.account.budget))?;
+        if usage == Use::None && matches!(need, Need::Log) {
+            self.note_output(current, call);
+        }
         Ok(match need {
             Need::Nothing if self.is_in_gap() && gap::may_block_deputy(call) => Need::Point((0, 0)),
             need => need,
@@ -357,6 +360,7 @@ impl Protection {
         (output, priority): (&Output, Priority),
         forward: &mut Forward,
     ) -> io::Result<bool> {
+        self.task_log.close();
         match output {
             Output::Terminal(fd) => current.set_stub_word(TERMINAL, fd.arg())?,
             Output::File(target) if self.appends.prepare_undo(current, target)? => {

@@ -126,6 +126,7 @@ impl Protection {
             self.attach(current)?;
             current.forget_undo();
             self.is_active = true;
+            self.task_log.on_renewal();
         } else {
             self.postpone();
         }

@@ -279,6 +279,12 @@ fn edit_loss_message(current: &mut Current, edit: impl FnOnce(&str) -> String) -
     deputy.write_memory(base + stub::LOST_LEN, &(text.len() as u32).to_le_bytes())
 }
 
+/// Whether a recovery would move the offset of any fd that was open at the last point.
+pub(crate) fn restores_offsets(task: &Task) -> bool {
+    let state = task.image().journey.way_back.as_ref();
+    state.is_some_and(|it| !it.positions.is_empty())
+}
+
 /// Whether a recovery would close `fd`.
 pub(crate) fn closes(task: &Task, fd: Fd) -> bool {
     let state = task.image().journey.way_back.as_ref();

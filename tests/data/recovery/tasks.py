@@ -8,11 +8,13 @@ import hashlib
 import mmap
 import multiprocessing
 import os
+import select
 import signal
 import subprocess
 import sys
 import threading
 import time
+import tty
 
 state = hashlib.sha256()
 signals = []
@@ -389,6 +391,89 @@ def busy_pipe():
         node_dies()
         exchange_without_points()
     assert child.returncode == 0
+
+
+def print_line(fd, line):
+    os.write(fd, line.encode() if line else os.urandom(8))
+
+
+def print_by_turns(writer, stamp=str):
+    """Returns the lines that the worker and its parent have written to the fd, before and after a loss."""
+    lines = []
+    with remote_pool() as pool:
+
+        def print_without_points():
+            before = count_points()
+            for _ in range(4):
+                lines.extend(f"{len(lines)} {who}\n" for who in ("worker", "parent"))
+                pool.apply(print_line, [writer, stamp(lines[-2])])
+                print_line(writer, lines[-1])
+            return count_points() == before
+
+        assert any(print_without_points() for _ in range(8))
+        node_dies()
+        print_without_points()
+    return "".join(lines)
+
+
+def shared_file(stamp=str):
+    with open("printed", "w") as file:
+        lines = print_by_turns(file.fileno(), stamp)
+    with open("printed") as file:
+        assert file.read() == lines
+
+
+def shared_pipe():
+    reader, writer = os.pipe()
+    lines = print_by_turns(writer)
+    assert os.read(reader, 1 << 16).decode() == lines
+
+
+def irreproducible_output():
+    shared_file(lambda line: None)
+
+
+def write_block(fd):
+    return os.write(fd, b"x" * 4000)
+
+
+def blocked_terminal():
+    """A point replaces the log while a write waits for the reader."""
+    reader, writer = os.openpty()
+    tty.setraw(writer)
+    with remote_pool() as pool:
+        counts = pool.map_async(write_block, [writer] * 25, 1)
+        wait_until(lambda: not select.select([], [writer], [], 0)[1])
+        # No point need follow, but one that interrupts the write does so within this time.
+        points, end = count_points(), time.monotonic() + 3
+        wait_until(lambda: count_points() > points + 1 or time.monotonic() > end)
+        while not counts.ready():
+            if select.select([reader], [], [], 0.1)[0]:
+                os.read(reader, 1 << 16)
+    assert set(counts.get()) == {4000}, counts.get()
+
+
+def open_duplicates():
+    fd = os.open("records", os.O_RDWR)
+    return fd, os.dup(fd)
+
+
+def skip_and_overwrite(reader, writer):
+    os.read(reader, 1)
+    os.write(writer, b"x")
+
+
+def duplicate_offset():
+    """A recovery undoes the read, and so moves the offset of the other fd too."""
+    write("records", "." * 40)
+    with remote_pool() as pool:
+        fds = pool.apply(open_duplicates)
+        for number in range(20):
+            pool.apply(skip_and_overwrite, fds)
+            if number == 10:
+                node_dies()
+    with open("records") as file:
+        assert file.read() == ".x" * 20
 
 
 if __name__ == "__main__":

@@ -48,8 +48,8 @@ const HASHED_PER_SYSCALL: u64 = 4 << 10;
 #[derive(Default)]
 pub(super) struct TaskLog {
     is_open: bool,
-    /// It has used a queue of the Python hook or a busy pipe, or has shared memory, as the queues' locks
-    /// are. The inputs of other processes are not worth their digests.
+    /// It has used a queue of the Python hook or a busy pipe, has shared memory, as the queues' locks
+    /// are, or its protection has been renewed or has recovered it. The inputs of other processes are not worth their digests.
     is_worker: bool,
     inputs: Inputs,
     /// The syscall of each thread whose reply is an input.
@@ -66,6 +66,9 @@ pub(super) struct TaskLog {
     new_fds: HashSet<Fd>,
     /// The ID of the last syscall other than a queue request that is to be logged.
     candidate: Option<u64>,
+    /// The ID of a short write to any other fd, until it has an entry or a point. It is logged only
+    /// if it can be neither undone nor given a point.
+    output: Option<u64>,
     /// The journal may hold pages for the last point, which the next one frees.
     may_have_home_copy: bool,
     recording: Recording,
@@ -92,7 +95,14 @@ fn is_transfer(call: &Syscall) -> bool {
 }
 
 fn is_pipe(task: &Task, fd: Fd) -> bool {
-    task.fds().get(fd).medium == Some(Medium::Stream)
+    let known = task.fds().get(fd);
+    known.medium == Some(Medium::Stream) && !known.is_stream_socket
+}
+
+/// Whether a short write is all or nothing. A point interrupts a logged request that blocks, and a
+/// terminal or a socket would then return a smaller count.
+fn writes_atomically(task: &Task, fd: Fd) -> bool {
+    task.fds().get(fd).medium == Some(Medium::File) || is_pipe(task, fd)
 }
 
 fn has_effect(call: &Syscall, need: &Need) -> bool {
@@ -108,7 +118,8 @@ fn has_effect(call: &Syscall, need: &Need) -> bool {
 
 impl TaskLog {
     fn is_loggable(&self, call: &Syscall) -> bool {
-        is_queue_call(call.nr, &call.args) || self.candidate == Some(call.id())
+        is_queue_call(call.nr, &call.args)
+            || [self.candidate, self.output].contains(&Some(call.id()))
     }
 
     /// The next request of a replay, if another thread has made it.
@@ -118,7 +129,12 @@ impl TaskLog {
     }
 
     pub fn close(&mut self) {
-        self.is_open = false;
+        (self.is_open, self.output) = (false, None);
+    }
+
+    /// A process that has lost its protection once may lack the credit for its next points too.
+    pub fn on_renewal(&mut self) {
+        self.is_worker = true;
     }
 
     fn close_for(&mut self, task: &Task, cause: &str) {
@@ -146,7 +162,7 @@ impl TaskLog {
             && !task.image().seat.private
             && !task.threads().iter().any(Thread::has_signals);
         self.is_worker |= !task.forwarded_maps().is_empty();
-        (self.inputs, self.new_fds) = Default::default();
+        (self.inputs, self.new_fds, self.output) = Default::default();
     }
 
     /// Call on arrival, if the deputy has a journal. The log ends at the offset `end` of that.
@@ -166,10 +182,12 @@ impl TaskLog {
         if replay.requests().next().is_some() {
             log::debug!(target: "mos::recovery", "process {}: replay of {} requests", current.home_pid(), replay.requests().count());
             current.begin_replay();
-            (self.is_worker, self.replay) = (true, Some(replay));
+            self.replay = Some(replay);
         } else if mode == Mode::Requested {
             return Ok(());
         }
+        // This host can afford no point before it has sent all the memory.
+        self.is_worker = true;
         current.on_point(resumption.needed_at_home, resumption.needs_pages);
         if has_results {
             current.on_logged_result();
@@ -199,6 +217,19 @@ impl TaskLog {
                 && !rollback::closes(current, *fd)
         };
         fds.iter().all(is_own) && self.recording.has_room_for_syscall() && self.may_append(current)
+    }
+
+    /// Whether a syscall is a short write that a replay can omit. A recovery must not move the offset
+    /// of its file back, as it would for a read through any duplicate of the fd.
+    fn may_hold_output(&self, current: &Current, call: &Syscall) -> bool {
+        call.nr == abi::SYS_WRITE
+            && self.replay.is_none()
+            && requests::fds_of(&current.memory(), call).is_some()
+            && !self.inputs.has_used(call.fd())
+            && !rollback::closes(current, call.fd())
+            && !rollback::restores_offsets(current)
+            && self.recording.has_room_for_syscall()
+            && self.may_append(current)
     }
 
     /// A recovery would give the reply to another thread's request, or a signal, to the wrong task.
@@ -301,6 +332,20 @@ impl Protection {
         Ok(is_undone.then_some(Need::Nothing))
     }
 
+    /// Call for a syscall with a final effect that [`Protection::classify_for_log`] has not taken.
+    pub(super) fn note_output(&mut self, current: &Current, call: &Syscall) {
+        let log = &mut self.task_log;
+        if log.output.is_some_and(|it| it != call.id()) {
+            log.close_for(current, "an unfinished write");
+        }
+        log.output = log.may_hold_output(current, call).then_some(call.id());
+    }
+
+    /// Whether the log is only the last resort for this syscall.
+    pub fn is_output_for_log(&self, call: &Syscall) -> bool {
+        self.task_log.output == Some(call.id())
+    }
+
     /// Call before the point of a request that the log has not taken.
     pub fn before_required_point(
         &mut self,
@@ -388,6 +433,9 @@ impl Protection {
         result: i64,
     ) -> io::Result<()> {
         let awaited = self.task_log.awaited.remove(&call.tid());
+        if self.is_output_for_log(call) {
+            self.task_log.close_for(current, "a write without an entry");
+        }
         if is_to_repeat(result) {
             return Ok(());
         }

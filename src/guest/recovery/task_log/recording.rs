@@ -7,6 +7,7 @@ use super::input_set::InputSet;
 use super::inputs::Digests;
 use super::replay::Replay;
 use super::requests::{Loggable, Signature};
+use super::writes_atomically;
 use crate::guest::host::Syscall;
 use crate::guest::recovery::budget::MAX_CREDIT;
 use crate::guest::recovery::{Priority, Protection, journal};
@@ -51,6 +52,8 @@ const INPUTS_PER_REQUEST: usize = 256 << 10;
 struct Contents {
     bytes: u64,
     syscalls: u32,
+    /// One of those is an output, so a recovery already depends on reproducible ones.
+    has_output: bool,
     /// The time between its requests.
     work: Duration,
     /// The free space has been checked up to this size.
@@ -249,7 +252,10 @@ impl Protection {
         forward: &Forward,
     ) -> Option<(Kind, bool)> {
         let log = &self.task_log;
-        if !log.is_loggable(call) || !log.may_append(current) {
+        if !log.is_loggable(call)
+            || !log.may_append(current)
+            || self.is_output_for_log(call) && !writes_atomically(current, call.fd())
+        {
             return None;
         }
         let request = Loggable::of(&current.memory(), call, forward)?;
@@ -260,9 +266,23 @@ impl Protection {
         ))
     }
 
-    /// Whether to try a point for a request that could be logged instead. After a point, no result has
-    /// to be reproducible.
-    pub fn prefers_point(
+    /// The priority of a point to try for a request that could be logged instead. After a point, no
+    /// result has to be reproducible.
+    pub fn point_before_entry(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        forward: &Forward,
+    ) -> io::Result<Option<Priority>> {
+        // Output often has the time in it, so the first gets any point that the budget allows.
+        if self.is_output_for_log(call) && !self.task_log.recording.contents.has_output {
+            let is_loggable = self.as_loggable(current, call, forward).is_some();
+            return Ok(is_loggable.then_some(Priority::Preferred));
+        }
+        Ok((self.prefers_point(current, call, forward)?).then_some(Priority::Replaceable))
+    }
+
+    fn prefers_point(
         &mut self,
         current: &mut Current,
         call: &Syscall,
@@ -308,7 +328,9 @@ impl Protection {
         let Some((kind, is_checked)) = self.as_loggable(current, call, forward) else {
             return Ok(false);
         };
-        let requests = match self.task_log.is_busy_pipe(current, call) {
+        let is_inherited =
+            self.task_log.is_busy_pipe(current, call) || self.is_output_for_log(call);
+        let requests = match is_inherited {
             true => 1.0,
             false => REQUESTS_PER_SYSCALL,
         };
@@ -333,6 +355,8 @@ impl Protection {
             budget.charge(Instant::now(), Cost::new(time, 0.0));
         }
         recording.attach(current, (call, forward), kind, is_checked)?;
+        let output = self.task_log.output.take_if(|it| *it == call.id());
+        recording.contents.has_output |= output.is_some();
         Ok(true)
     }
 

@@ -39,6 +39,8 @@ pub enum Medium {
 pub struct Descriptor {
     pub(super) kind: FdKind,
     pub medium: Option<Medium>,
+    /// Its medium is [`Medium::Stream`] although it is no pipe.
+    pub(crate) is_stream_socket: bool,
     /// See [`FileStat::short_inode`].
     pub(crate) inode: Option<u32>,
     /// See [`Descriptor::open_file`].
