@@ -25,19 +25,25 @@ use crate::wire::channel::DATA;
 /// The initial stack size on Linux. Later growth cannot be observed in a guest.
 const INITIAL_STACK: u64 = 132 << 10;
 const MAX_SKIPPED_POLLS: u8 = 9;
+/// A poll costs both nodes about a twentieth of this CPU time.
+const MIN_NS_PER_POLL: u64 = 20_000_000;
 
 #[derive(Clone, Copy, Default)]
 pub struct Attributes {
     /// The results of `getuid` and related syscalls.
     ids: [Option<i64>; IDS.len()],
     skipped_polls: u8,
+    /// The guest's CPU time at the last poll.
+    polled_ns: u64,
 }
 
 impl Attributes {
     /// Call once a second. [`sync_scheduling`] waits for all deferred writes, and so leaves the link idle.
-    pub(crate) fn is_poll_due(&mut self, task: &Task) -> bool {
+    pub(crate) fn is_poll_due(&mut self, task: &Task, cpu_ns: u64) -> bool {
         let is_writing = task.threads().iter().any(|it| it.deputy().has_writes());
-        let is_due = !is_writing || self.skipped_polls == MAX_SKIPPED_POLLS;
+        let has_computed = cpu_ns.abs_diff(self.polled_ns) >= MIN_NS_PER_POLL;
+        let is_due = has_computed && !is_writing || self.skipped_polls == MAX_SKIPPED_POLLS;
+        self.polled_ns = if is_due { cpu_ns } else { self.polled_ns };
         self.skipped_polls = if is_due { 0 } else { self.skipped_polls + 1 };
         is_due
     }

@@ -387,7 +387,7 @@ impl Guest {
         let task = &mut self.task;
         let has_computed = self.cpu.report_if_due(task) && !task.is_leaving() && !task.has_ended();
         if has_computed {
-            if self.attributes.is_poll_due(task) {
+            if self.attributes.is_poll_due(task, self.cpu.local_ns()) {
                 self.fs.keeping_fds(task, attributes::sync_scheduling)?;
             }
             if self.fs.private().exceeds_quota(task) {

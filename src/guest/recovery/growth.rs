@@ -12,6 +12,8 @@ const STEP_TIME: Duration = Duration::from_millis(500);
 /// its libraries may be long, but the host takes few samples meanwhile.
 const IDLE_DIVISOR: u32 = 100;
 const IDLE_SAMPLES: u32 = 20;
+/// This part of a wait for a CPU counts as CPU time. A process that only wakes up may wait too.
+const QUEUED_DIVISOR: u32 = 25;
 
 #[derive(Default)]
 pub struct Growth {
@@ -19,16 +21,17 @@ pub struct Growth {
     size: u64,
     /// The CPU time by which it must gain the next step.
     due_cpu: Duration,
-    /// Its CPU time at the last sample.
+    /// Its demand for CPU time up to the last sample.
     sample: Option<(Duration, Instant)>,
     idle_samples: u32,
 }
 
 impl Growth {
-    /// Takes a sample of its private memory, in bytes.
-    pub fn is_fast(&mut self, now: Instant, cpu: Duration, size: u64) -> bool {
-        self.idle_samples = match self.sample.replace((cpu, now)) {
-            Some((used, at)) if cpu > used + (now - at) / IDLE_DIVISOR => 0,
+    /// Takes a sample of its private memory, in bytes. `queued` is its total wait for a CPU.
+    pub fn is_fast(&mut self, now: Instant, cpu: Duration, queued: Duration, size: u64) -> bool {
+        let demand = cpu + queued / QUEUED_DIVISOR;
+        self.idle_samples = match self.sample.replace((demand, now)) {
+            Some((before, at)) if demand > before + (now - at) / IDLE_DIVISOR => 0,
             _ => self.idle_samples.saturating_add(1),
         };
         if self.idle_samples >= IDLE_SAMPLES {
@@ -51,11 +54,20 @@ mod tests {
 
     /// The CPU seconds after which growth is no longer fast, with four samples a second.
     fn ends_at(cpu_share: f64, megabytes: impl Fn(f64) -> f64) -> f64 {
+        ends_with_queue_at(cpu_share, 0.0, megabytes)
+    }
+
+    fn ends_with_queue_at(
+        cpu_share: f64,
+        queued_share: f64,
+        megabytes: impl Fn(f64) -> f64,
+    ) -> f64 {
         let (mut growth, start) = (Growth::default(), Instant::now());
         let mut is_fast = |time: f64| {
             let (now, cpu) = (start + Duration::from_secs_f64(time), time * cpu_share);
             let size = (megabytes(cpu) * 1e6) as u64;
-            growth.is_fast(now, Duration::from_secs_f64(cpu), size)
+            let [cpu, queued] = [cpu, time * queued_share].map(Duration::from_secs_f64);
+            growth.is_fast(now, cpu, queued, size)
         };
         let mut times = (1..).map(|n| f64::from(n) / 4.0);
         times.find(|time| !is_fast(*time)).unwrap() * cpu_share
@@ -63,8 +75,8 @@ mod tests {
 
     #[test]
     fn an_import_is_awaited_however_busy_the_cpu_is() {
-        for share in [1.0, 0.05] {
-            let end = ends_at(share, |cpu| 5.0 + 28.0 * cpu.min(3.0));
+        for share in [1.0, 0.05, 0.002] {
+            let end = ends_with_queue_at(share, 1.0 - share, |cpu| 5.0 + 28.0 * cpu.min(3.0));
             assert!((3.0..=3.5).contains(&end), "{end}");
         }
     }
@@ -83,10 +95,10 @@ mod tests {
     #[test]
     fn the_steps_of_a_renewal_do_not_make_a_blocked_process_look_busy() {
         let (mut growth, start) = (Growth::default(), Instant::now());
-        assert!(growth.is_fast(start, Duration::ZERO, 1 << 29));
+        assert!(growth.is_fast(start, Duration::ZERO, Duration::ZERO, 1 << 29));
         growth.on_blocked();
         for time in (1..4).map(Duration::from_millis) {
-            assert!(!growth.is_fast(start + time, time / 10, 1 << 30));
+            assert!(!growth.is_fast(start + time, time / 10, Duration::ZERO, 1 << 30));
         }
     }
 }

@@ -19,6 +19,7 @@ use crate::guest::task::{Current, Task};
 use crate::image::format::ranges::{Range, common, sorted};
 use crate::image::store::journal::{Cost, Mode};
 use crate::image::transfer::copier::is_anonymous;
+use crate::sys::run_times::RunTimes;
 use crate::sys::{abi, procfs};
 
 /// A process of this size, or a point of this many seconds, needs no rounds.
@@ -117,7 +118,7 @@ impl Protection {
     ) -> Result<bool, PointError> {
         let is_protected = current.has_journal();
         let size = procfs::own_bytes(current.live_tid().0)?;
-        if !is_protected && self.awaits_growth(size, cpu) {
+        if !is_protected && self.awaits_growth(current, size, cpu) {
             self.transfer.round = None;
             self.postpone();
             return Ok(false);
@@ -138,10 +139,11 @@ impl Protection {
         self.plan_round(current, pending)
     }
 
-    fn awaits_growth(&mut self, size: u64, cpu: &CpuAccount) -> bool {
+    fn awaits_growth(&mut self, task: &Task, size: u64, cpu: &CpuAccount) -> bool {
         let cpu = Duration::from_nanos(cpu.local_ns());
         let is_large = |log: &Log| log.pending().new >= MIN_AWAITED;
-        self.growth.is_fast(Instant::now(), cpu, size)
+        let queued = Duration::from_nanos(RunTimes::of_thread(task.live_tid().0).wait_ns);
+        self.growth.is_fast(Instant::now(), cpu, queued, size)
             && self.mode() == Mode::Implied
             && self.log.as_ref().is_some_and(is_large)
     }

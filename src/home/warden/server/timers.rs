@@ -8,8 +8,8 @@ use crate::home::warden::migration::admission;
 use crate::home::warden::tree::{children_of, next_scan};
 use crate::home::warden::{Warden, polling};
 use crate::sys::ids::Pid;
-use crate::sys::load;
 use crate::sys::seccomp::Response;
+use crate::sys::{load, process};
 use crate::wire::control::{After, Target};
 
 pub const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,11 +75,13 @@ impl Warden {
             self.on_mosd_readable();
         }
         if self.next_check().is_some_and(|at| now >= at) {
+            let cpu_before_ns = process::thread_ns();
             self.polling.set_machine_threads(load::threads());
             for pid in self.polling.due(now) {
                 self.check(pid, now);
             }
-            self.wakeups.check_at = next_scan(now, Duration::ZERO);
+            let used = Duration::from_nanos((process::thread_ns() - cpu_before_ns) as u64);
+            self.wakeups.check_at = next_scan(now, polling::pause_after(used));
         }
         if self.needs_scans() && now >= self.wakeups.scan_at {
             self.scan(now);
