@@ -84,6 +84,15 @@ fn output_that_cannot_be_undone_is_logged() {
 }
 
 #[test]
+fn any_process_logs_its_threads_and_contended_output() {
+    with_only_required_points(
+        r#"
+        survives contended_file -L; grep -q 'replay of 2 requests' $MOS_LOG_FILE || fail "$(cat $MOS_LOG_FILE)"
+        "#,
+    );
+}
+
+#[test]
 fn a_log_outlasts_the_copy_of_the_memory_at_home() {
     with_only_required_points(
         r#"

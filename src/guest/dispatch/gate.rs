@@ -214,7 +214,6 @@ impl Guest {
         forward: &mut Forward,
     ) -> io::Result<Option<Action>> {
         let current = &mut self.task.current(index);
-        let protection = self.protection.as_mut().expect("it has a journal");
         let (is_first, is_last) = match forward.step {
             Portion::Only => (true, true),
             Portion::Piece { done, more, .. } => (done == 0, !more),
@@ -225,31 +224,56 @@ impl Guest {
             let why = "makes a very large transfer under --survive";
             return self.go_home_or_commit(index, call, why);
         }
-        if is_first && is_last && current.has_point() {
-            let was_in_gap = protection.is_in_gap();
-            if was_in_gap && protection.skips_point(current, call)? {
-                return Ok(None);
-            }
-            if let Some(output) = protection.as_output(current, call)?
-                && self.before_output(index, &output, forward)?
-            {
-                return Ok(None);
-            }
-            if (self.protection.as_ref()).is_some_and(|it| it.is_output_for_log(call))
-                && self.offer_to_log(index, call, forward)?
-            {
-                return Ok(None);
-            }
-            let (protection, current) = (self.protection.as_mut(), &mut self.task.current(index));
-            if !was_in_gap && protection.map_or(Ok(false), |it| it.skips_point(current, call))? {
-                return Ok(None);
-            }
-        }
-        if let Some(protection) = self.protection.as_mut().filter(|_| is_first && is_last) {
-            protection.before_required_point(&mut self.task.current(index), call)?;
+        if is_first && is_last && self.avoid_required_point(index, call, forward)? {
+            return Ok(None);
         }
         self.log_request(index, forward, Priority::Required)
             .map(|_| None)
+    }
+
+    /// Tries an undo, the task log and a gap for the only request of a syscall. Returns false if it still
+    /// needs a point.
+    fn avoid_required_point(
+        &mut self,
+        index: ThreadIndex,
+        call: &Syscall,
+        forward: &mut Forward,
+    ) -> io::Result<bool> {
+        let current = &mut self.task.current(index);
+        let protection = self.protection.as_mut().expect("it has a journal");
+        let prefers_log = protection.prefers_log_to_gap();
+        if current.has_point() {
+            let was_in_gap = protection.is_in_gap();
+            if was_in_gap && protection.skips_point(current, call)? {
+                return Ok(true);
+            }
+            if let Some(output) = protection.as_output(current, call)?
+                && self.before_output(index, (call, forward), &output)?
+            {
+                return Ok(true);
+            }
+            if prefers_log && self.offer_output_to_log(index, call, forward)? {
+                return Ok(true);
+            }
+            let (protection, current) = (self.protection.as_mut(), &mut self.task.current(index));
+            if !was_in_gap && protection.map_or(Ok(false), |it| it.skips_point(current, call))? {
+                return Ok(true);
+            }
+        }
+        if let Some(protection) = &mut self.protection {
+            protection.before_required_point(&mut self.task.current(index), call)?;
+        }
+        Ok(!prefers_log && self.offer_output_to_log(index, call, forward)?)
+    }
+
+    fn offer_output_to_log(
+        &mut self,
+        index: ThreadIndex,
+        call: &Syscall,
+        forward: &mut Forward,
+    ) -> io::Result<bool> {
+        let is_output = (self.protection.as_ref()).is_some_and(|it| it.is_output_for_log(call));
+        Ok(is_output && self.offer_to_log(index, call, forward)?)
     }
 
     /// Some files get deferred writes only outside a gap, and while a recovery need not reproduce results.
@@ -265,8 +289,8 @@ impl Guest {
     fn before_output(
         &mut self,
         index: ThreadIndex,
+        (call, forward): (&Syscall, &mut Forward),
         output: &Output,
-        forward: &mut Forward,
     ) -> io::Result<bool> {
         let protection = self.protection.as_mut().expect("it has a journal");
         let priority = protection.priority_of(&mut self.task.current(index), output)?;
@@ -277,10 +301,12 @@ impl Guest {
             return Ok(true);
         }
         let current = &mut self.task.current(index);
-        match self.protection.as_mut().filter(|_| current.has_journal()) {
-            Some(protection) => protection.omit_point(current, (output, priority), forward),
-            None => Ok(true),
-        }
+        let Some(protection) = self.protection.as_mut().filter(|_| current.has_journal()) else {
+            return Ok(true);
+        };
+        Ok(priority == Priority::Preferred
+            && protection.record_contended(current, (call, forward), output)?
+            || protection.omit_point(current, (output, priority), forward)?)
     }
 
     fn log_request(

@@ -151,6 +151,11 @@ impl Account {
     /// Whether the work may go on at this further cost.
     pub fn affords(&mut self, current: &mut Current, need: Cost) -> io::Result<bool> {
         self.settle(current);
+        // The point may fall between two effects of another thread, whose second then requires one.
+        let need = match self.priority == Priority::Preferred && !current.is_single_threaded() {
+            true => need + self.budget.reserve(1),
+            false => need,
+        };
         if self.budget.mode() == Mode::Implied {
             let is_short =
                 (self.budget.shortfall(Instant::now(), need)).is_some_and(|it| it.time > 0.0);

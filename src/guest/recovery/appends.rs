@@ -48,6 +48,8 @@ struct History {
     /// Another process has changed its size.
     is_shared: bool,
     has_shared_offset: bool,
+    /// The answer to [`warden::HasOtherWriters`].
+    has_other_writers: Option<bool>,
 }
 
 /// The file of a write that is about to be sent.
@@ -154,6 +156,20 @@ impl Appends {
         } else {
             Priority::Optional
         })
+    }
+
+    /// Whether another process is likely to write to the file, although none has been seen to.
+    pub fn expects_other_writers(
+        &mut self,
+        current: &mut Current,
+        target: &Target,
+    ) -> io::Result<bool> {
+        let known = &mut self.history.entry(target.id).or_default().has_other_writers;
+        if known.is_none() {
+            let request = warden::HasOtherWriters(target.fd);
+            *known = Some(current.deputy().call_warden(request)? == Ok(true));
+        }
+        Ok(*known == Some(true))
     }
 
     fn has(&self, target: &Target) -> bool {

@@ -204,7 +204,7 @@ impl Protection {
         }
         let need = classify::classify(current, call, usage, (mm, &self.account.budget))?;
         if usage == Use::None && matches!(need, Need::Log) {
-            self.note_output(current, call);
+            self.note_output(current, call)?;
         }
         Ok(match need {
             Need::Nothing if self.is_in_gap() && gap::may_block_deputy(call) => Need::Point((0, 0)),

@@ -140,11 +140,13 @@ impl Protection {
     }
 
     fn awaits_growth(&mut self, task: &Task, size: u64, cpu: &CpuAccount) -> bool {
+        if self.mode() == Mode::Requested {
+            return false;
+        }
         let cpu = Duration::from_nanos(cpu.local_ns());
         let is_large = |log: &Log| log.pending().new >= MIN_AWAITED;
         let queued = Duration::from_nanos(RunTimes::of_thread(task.live_tid().0).wait_ns);
         self.growth.is_fast(Instant::now(), cpu, queued, size)
-            && self.mode() == Mode::Implied
             && self.log.as_ref().is_some_and(is_large)
     }
 

@@ -279,10 +279,22 @@ fn edit_loss_message(current: &mut Current, edit: impl FnOnce(&str) -> String) -
     deputy.write_memory(base + stub::LOST_LEN, &(text.len() as u32).to_le_bytes())
 }
 
-/// Whether a recovery would move the offset of any fd that was open at the last point.
-pub(crate) fn restores_offsets(task: &Task) -> bool {
-    let state = task.image().journey.way_back.as_ref();
-    state.is_some_and(|it| !it.positions.is_empty())
+/// Whether a recovery might move the offset of `fd`, as it would after a read through a duplicate.
+pub(crate) fn may_restore_offset(current: &mut Current, fd: Fd) -> io::Result<bool> {
+    let positions = state(current).map(|it| Vec::from_iter(it.positions.iter().copied()));
+    let mut inode_of = |fd: Fd| -> io::Result<Option<u32>> {
+        if current.fds().get(fd).inode.is_none() {
+            current.identify(fd)?;
+        }
+        Ok(current.fds().get(fd).inode)
+    };
+    for restored in positions.into_iter().flatten() {
+        let inodes = inode_of(fd)?.zip(inode_of(Fd(restored))?);
+        if inodes.is_none_or(|(written, restored)| written == restored) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Whether a recovery would close `fd`.

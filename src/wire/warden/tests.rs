@@ -62,6 +62,7 @@ const GOLDEN: &[(Request, &str, u64, u64, u64, bool)] = &[
     (RecoversForks, "mosforks", 0, 0, 0, false),
     (IsFollowed(FD, true, false), "mosfollowed", 0o101, 5, 0, true),
     (IsFollowed(FD, true, true), "mosfollowed", 0o101, 5, 1, true),
+    (HasOtherWriters(FD), "moswriters", 0, 5, 0, true),
     (TakeBudget(Cost::new(1e-5, 2e-5), true), "mosbudget", 0o101, 0x1_0000_0002, 0, false),
     (CpuDelay, "moscpudelay", 0, 0, 0, false),
     (ShareLinkSpeed(7), "moslinkspeed", 0, 7, 0, false),

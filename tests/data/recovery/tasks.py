@@ -4,6 +4,8 @@ Needs `mosrun --workers -L -h`, and the command that kills the hosts in $NODE_DI
 """
 
 import concurrent.futures
+import ctypes
+import fcntl
 import hashlib
 import mmap
 import multiprocessing
@@ -15,6 +17,8 @@ import sys
 import threading
 import time
 import tty
+
+PR_SET_NAME = 15
 
 state = hashlib.sha256()
 signals = []
@@ -129,8 +133,13 @@ def changed_file():
     reading(read_length, lambda: write("inputs/data", "new"))
 
 
+def list_inputs(name):
+    """It opens no device, since a gap would then end with a point that has the listing."""
+    return step(sorted(os.listdir(os.path.dirname(name))))
+
+
 def changed_directory():
-    reading(read_inputs, lambda: write("inputs/further", ""))
+    reading(list_inputs, lambda: write("inputs/further", ""))
 
 
 def note_mapped_byte():
@@ -431,6 +440,53 @@ def shared_pipe():
 
 def irreproducible_output():
     shared_file(lambda line: None)
+
+
+def runtime():
+    """Behaves like a JVM: it starts named threads, watches the machine, and prints to a shared file."""
+    prctl = ctypes.CDLL(None).prctl
+    old_files = [os.open(it, os.O_RDONLY) for it in ["records", "/proc/uptime"]]
+    os.write(2, b"ready\n")
+    os.read(0, 1)
+    is_named = threading.Event()
+
+    def compile_forever():
+        prctl(PR_SET_NAME, b"compiler")
+        is_named.set()
+        threading.Event().wait()
+
+    threading.Thread(target=compile_forever).start()
+    is_named.wait()
+    for fd in old_files:
+        os.read(fd, 30)
+    for _ in range(os.urandom(1)[0] % 32):
+        os.open("/proc/sys/vm/overcommit_memory", os.O_RDONLY)
+    fcntl.fcntl(1, fcntl.F_GETFL)
+    with open("records") as records:
+        for line in records.read().splitlines(True):
+            print_line(1, line)
+    wait_until(os.path.exists, "lost")
+    print_line(1, "end\n")
+    os._exit(0)
+
+
+def contended_file():
+    """The program is no worker, and its writes could be undone until another process writes."""
+    write("records", "first\nsecond\n")
+    command, pipe = [sys.executable, __file__, "runtime"], subprocess.PIPE
+    with open("printed", "w") as file:
+        sibling = subprocess.Popen(["cat"], stdin=pipe, stdout=file)
+        child = subprocess.Popen(command, stdin=pipe, stdout=file, stderr=pipe)
+    child.stderr.readline()
+    move(child.pid)
+    os.write(child.stdin.fileno(), b".")
+    wait_until(lambda: os.path.getsize("printed") == os.path.getsize("records"))
+    sibling.communicate(b"sibling\n")
+    node_dies()
+    write("lost", "")
+    assert child.wait() == 0, child.stderr.read()
+    with open("printed") as file:
+        assert file.read() == "first\nsecond\nsibling\nend\n"
 
 
 def write_block(fd):

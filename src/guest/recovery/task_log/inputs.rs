@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::mem::offset_of;
+use std::time::Duration;
 
 use blake3::Hasher;
 
@@ -29,16 +30,54 @@ const NO_INPUT: [&str; 41] = [
     "sched_get_priority_max", "sched_get_priority_min", "sched_getaffinity", "sched_getparam",
     "sched_getscheduler", "set_tid_address", "sysinfo", "times", "uname",
 ];
-/// So do these files, and those below the directory.
+/// So do these files, and those below the directories.
 #[rustfmt::skip]
 const NO_INPUT_FILES: [&str; 11] = [
     "/dev/random", "/dev/urandom", "/proc/cpuinfo", "/proc/loadavg", "/proc/meminfo", "/proc/self/maps",
     "/proc/self/stat", "/proc/self/statm", "/proc/self/status", "/proc/stat", "/proc/uptime",
 ];
-const NO_INPUT_DIRECTORY: &[u8] = b"/sys/devices/system/";
+const NO_INPUT_DIRECTORIES: [&[u8]; 3] = [
+    b"/proc/sys/vm/",
+    b"/sys/devices/system/",
+    b"/sys/fs/cgroup/",
+];
 /// The times of a semaphore's file change when another process first uses it.
 const SEMAPHORES: &[u8] = b"/dev/shm/sem.";
 const PIECE: u64 = 256 << 10;
+
+/// Bounds the time that a process spends on digests.
+#[derive(Default)]
+pub struct HashAllowance {
+    /// The bytes that it has hashed beyond its earnings.
+    debt: u64,
+    /// Its CPU time when the earnings were last subtracted.
+    cpu: Duration,
+}
+
+impl HashAllowance {
+    pub fn spend(&mut self, digests: &Digests) {
+        const BYTES_PER_SYSCALL: u64 = 4 << 10;
+        self.debt += digests.bytes + BYTES_PER_SYSCALL;
+    }
+
+    /// `cpu` is the process's CPU time. If it `expects_entries`, digests may take about a fortieth of
+    /// that, and otherwise a two-hundredth.
+    pub fn has_room(&mut self, cpu: Duration, expects_entries: bool) -> bool {
+        let (max_debt, bytes_per_second) = match expects_entries {
+            true => (512 << 20, 50e6),
+            false => (8 << 20, 10e6),
+        };
+        let computed = cpu.saturating_sub(std::mem::replace(&mut self.cpu, cpu));
+        let earned = (computed.as_secs_f64() * bytes_per_second) as u64;
+        self.debt = self.debt.saturating_sub(earned);
+        self.debt < max_debt
+    }
+}
+
+/// Whether a thread sets its own name.
+pub fn sets_name(call: &Syscall) -> bool {
+    call.nr == abi::SYS_PRCTL && call.args[0] == abi::PR_SET_NAME
+}
 
 /// What a syscall without an effect can tell the program.
 #[derive(Clone, Copy)]
@@ -55,7 +94,7 @@ pub enum Input {
 /// The indices of a syscall's arguments.
 #[derive(Clone, Copy)]
 pub struct Lookup {
-    has_fd: bool,
+    pub has_fd: bool,
     path: Option<usize>,
     numbers: &'static [usize],
     output: Output,
@@ -102,7 +141,7 @@ impl Input {
             "lseek" => (true, None, &[1, 2], Output::None),
             "fcntl" => (true, None, &[1], Output::None),
             "ioctl" => (true, None, &[1], Output::None),
-            name if NO_INPUT.contains(&name) => return Input::None,
+            name if NO_INPUT.contains(&name) || sets_name(call) => return Input::None,
             _ if matches!(row.class, Class::Native | Class::Refuse(_)) => return Input::None,
             _ => return Input::Unknown,
         };
@@ -123,6 +162,19 @@ pub struct Digests {
     /// How much has been hashed.
     pub bytes: u64,
     pub directory: Option<DirectoryStatus>,
+}
+
+impl Digests {
+    /// Looks up the path of a file that was opened before the point. That may show it to be no input.
+    pub fn name_open_file(&mut self, current: &mut Current, fd: Fd) -> io::Result<()> {
+        if self.path.is_empty() && fd.0 >= 0 && current.is_regular_file(fd)? {
+            self.path = current.deputy().file_behind(fd.0)?.into_bytes();
+            if is_no_input(&self.path) {
+                self.values.clear();
+            }
+        }
+        Ok(())
+    }
 }
 
 /// The output of a `stat` or `statx` of a directory.
@@ -161,6 +213,11 @@ pub fn add_words(hasher: &mut Hasher, words: impl IntoIterator<Item = u64>) {
 impl Inputs {
     pub fn has_used(&self, fd: Fd) -> bool {
         self.fds.contains_key(&fd)
+    }
+
+    /// Whether the program has learned anything through `fd` that a write would change.
+    pub fn has_examined(&self, fd: Fd) -> bool {
+        (self.fds.get(&fd)).is_some_and(|it| it.has_status || it.digest != 0)
     }
 
     /// Call before an `mmap` of a file. Returns `None` if the program has asked for its status itself.
@@ -209,14 +266,9 @@ impl Inputs {
             matches!(lookup.output, Output::Bytes(_) | Output::Vector) || call.nr == abi::SYS_LSEEK;
         let number =
             |index: &usize| call.args[*index] & if is_offset { !0 } else { u32::MAX.into() };
-        add_words(
-            &mut hasher,
-            [
-                call.nr,
-                used.digest,
-                u64::from(lookup.has_fd) * call.fd().arg(),
-            ],
-        );
+        // The number of a new fd depends on the order of the threads, and its open identifies it.
+        let fd = u64::from(lookup.has_fd && used.path.is_empty()) * call.fd().arg();
+        add_words(&mut hasher, [call.nr, used.digest, fd]);
         add_words(&mut hasher, lookup.numbers.iter().map(number));
         hasher.update(&path);
         let is_about_fd = path.is_empty();
@@ -232,7 +284,8 @@ impl Inputs {
             digests.bytes = bytes.len() as u64;
             return Ok(digests);
         }
-        add_words(&mut hasher, [result as u64]);
+        let is_new_fd = lookup.output == Output::NewFd && result >= 0;
+        add_words(&mut hasher, [if is_new_fd { 0 } else { result as u64 }]);
         if result >= 0 {
             digests.directory = directory_status(&hasher, memory, (call, lookup.output), logged)?;
             let has_times = !digests.path.starts_with(SEMAPHORES);
@@ -247,7 +300,7 @@ impl Inputs {
         let digest = finish(&hasher);
         (digests.values, digests.bytes) = (vec![digest], hasher.count());
         match (lookup.output, call.nr) {
-            (Output::NewFd, _) if result >= 0 => {
+            _ if is_new_fd => {
                 let opened = UsedFd {
                     path: digests.path.clone(),
                     digest,
@@ -271,7 +324,8 @@ impl Inputs {
 
 fn is_no_input(path: &[u8]) -> bool {
     NO_INPUT_FILES.iter().any(|it| it.as_bytes() == path)
-        || path.starts_with(NO_INPUT_DIRECTORY) && !path.windows(2).any(|it| it == b"..")
+        || NO_INPUT_DIRECTORIES.iter().any(|it| path.starts_with(it))
+            && !path.windows(2).any(|it| it == b"..")
 }
 
 impl UsedFd {

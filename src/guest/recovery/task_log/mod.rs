@@ -10,16 +10,17 @@ mod busy_pipes;
 mod home_copy;
 mod input_set;
 mod inputs;
+mod outputs;
 mod recording;
 mod replay;
 mod requests;
 
 use std::collections::{HashMap, HashSet};
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use self::busy_pipes::BusyPipes;
-use self::inputs::{Digests, Input, Inputs, Lookup};
+use self::inputs::{Digests, HashAllowance, Input, Inputs, Lookup};
 use self::recording::Recording;
 pub use self::recording::is_recorded;
 use self::replay::{Divergence, Expected, Replay};
@@ -29,7 +30,7 @@ use super::classify::{self, Need};
 use crate::guest::host::Syscall;
 use crate::guest::rollback;
 use crate::guest::shm::Use;
-use crate::guest::task::{Current, Medium, Task, Thread};
+use crate::guest::task::{Current, Forwarded, Medium, Task, Thread};
 use crate::image::store::journal::Mode;
 use crate::sys::abi;
 use crate::sys::ids::{Fd, Pid};
@@ -39,24 +40,19 @@ use crate::syscall::queue::{self, is_queue_call};
 use crate::syscall::traces::{self, Trace};
 use crate::syscall::{Forward, GuestMemory, fork, table};
 
-/// A worker may hash this many bytes of input, and gains more with each second of CPU time. That takes
-/// about a fortieth of a second. A syscall counts with the last figure.
-const MAX_HASHED: u64 = 512 << 20;
-const HASHED_PER_SECOND: f64 = 50e6;
-const HASHED_PER_SYSCALL: u64 = 4 << 10;
-
 #[derive(Default)]
 pub(super) struct TaskLog {
     is_open: bool,
     /// It has used a queue of the Python hook or a busy pipe, has shared memory, as the queues' locks
-    /// are, or its protection has been renewed or has recovered it. The inputs of other processes are not worth their digests.
-    is_worker: bool,
+    /// are, has logged an output, or has been renewed or recovered. Any other process gets an entry only as a last
+    /// resort, and few of its inputs are worth their digests.
+    expects_entries: bool,
     inputs: Inputs,
     /// The syscall of each thread whose reply is an input.
     awaited: HashMap<Pid, (u64, Lookup)>,
-    /// What it has hashed beyond its earnings, and its CPU time when they were last subtracted.
-    hashed: u64,
-    hashed_cpu: Duration,
+    allowance: HashAllowance,
+    /// The threads that the last point has. A recovery removes the others.
+    old_threads: HashSet<Pid>,
     /// The fds that only the pool's library uses. Nothing depends on when a worker reads or closes them.
     library_fds: HashSet<Fd>,
     /// The pipes that the worker has created.
@@ -99,12 +95,6 @@ fn is_pipe(task: &Task, fd: Fd) -> bool {
     known.medium == Some(Medium::Stream) && !known.is_stream_socket
 }
 
-/// Whether a short write is all or nothing. A point interrupts a logged request that blocks, and a
-/// terminal or a socket would then return a smaller count.
-fn writes_atomically(task: &Task, fd: Fd) -> bool {
-    task.fds().get(fd).medium == Some(Medium::File) || is_pipe(task, fd)
-}
-
 fn has_effect(call: &Syscall, need: &Need) -> bool {
     match need {
         Need::Nothing | Need::Open | Need::Point((0, 0)) => {
@@ -134,18 +124,18 @@ impl TaskLog {
 
     /// A process that has lost its protection once may lack the credit for its next points too.
     pub fn on_renewal(&mut self) {
-        self.is_worker = true;
+        self.expects_entries = true;
     }
 
     fn close_for(&mut self, task: &Task, cause: &str) {
-        if self.is_in_use() {
+        if self.is_open {
             log::debug!(target: "mos::recovery", "process {}: {cause} closes the task log", task.home_pid());
         }
         self.close();
     }
 
     fn is_in_use(&self) -> bool {
-        self.is_open && self.is_worker
+        self.is_open && self.expects_entries
     }
 
     pub fn on_point(&mut self, current: &mut Current, mode: Mode) -> io::Result<()> {
@@ -161,8 +151,9 @@ impl TaskLog {
         self.is_open = mode == Mode::Implied
             && !task.image().seat.private
             && !task.threads().iter().any(Thread::has_signals);
-        self.is_worker |= !task.forwarded_maps().is_empty();
+        self.expects_entries |= !task.forwarded_maps().is_empty();
         (self.inputs, self.new_fds, self.output) = Default::default();
+        self.old_threads = task.threads().iter().map(Thread::tid).collect();
     }
 
     /// Call on arrival, if the deputy has a journal. The log ends at the offset `end` of that.
@@ -187,7 +178,7 @@ impl TaskLog {
             return Ok(());
         }
         // This host can afford no point before it has sent all the memory.
-        self.is_worker = true;
+        self.expects_entries = true;
         current.on_point(resumption.needed_at_home, resumption.needs_pages);
         if has_results {
             current.on_logged_result();
@@ -214,28 +205,34 @@ impl TaskLog {
                 || self.library_fds.contains(fd)
                 || self.is_busy_pipe(current, call))
                 && !self.inputs.has_used(*fd)
-                && !rollback::closes(current, *fd)
         };
-        fds.iter().all(is_own) && self.recording.has_room_for_syscall() && self.may_append(current)
+        fds.iter().all(is_own) && self.may_hold_syscall(current, &fds)
     }
 
-    /// Whether a syscall is a short write that a replay can omit. A recovery must not move the offset
-    /// of its file back, as it would for a read through any duplicate of the fd.
-    fn may_hold_output(&self, current: &Current, call: &Syscall) -> bool {
-        call.nr == abi::SYS_WRITE
-            && self.replay.is_none()
-            && requests::fds_of(&current.memory(), call).is_some()
-            && !self.inputs.has_used(call.fd())
-            && !rollback::closes(current, call.fd())
-            && !rollback::restores_offsets(current)
+    fn may_hold_syscall(&self, current: &Current, fds: &[Fd]) -> bool {
+        !fds.iter().any(|fd| rollback::closes(current, *fd))
             && self.recording.has_room_for_syscall()
             && self.may_append(current)
     }
 
+    /// Whether a recovery saves no reply to this request in flight, and can check what it tells.
+    fn is_repeated(&self, sent: &Forwarded) -> bool {
+        let call = &sent.call;
+        let is_awaited = (self.awaited.get(&call.tid())).is_some_and(|(id, _)| *id == call.id());
+        let is_no_input = matches!(Input::of(call), Input::None)
+            && call.nr != abi::SYS_FUTEX
+            && !is_queue_call(call.nr, &call.args);
+        (is_awaited || is_no_input) && !classify::is_logged(sent)
+    }
+
     /// A recovery would give the reply to another thread's request, or a signal, to the wrong task.
     fn may_append(&self, current: &Current) -> bool {
-        let is_settled = |it: &Thread| it.has_idle_deputy() && !it.has_signals();
-        self.is_in_use()
+        let is_settled = |it: &Thread| {
+            (it.has_idle_deputy() || it.forwarded().is_some_and(|it| self.is_repeated(it)))
+                && !is_recorded(it)
+                && !it.has_signals()
+        };
+        self.is_open
             && current.has_point()
             && current.threads().iter().all(is_settled)
             && !rollback::has_signals(current)
@@ -244,20 +241,35 @@ impl TaskLog {
             && !current.inbox().has_vfork_exited()
     }
 
+    /// Whether a syscall only creates a thread, or names one that the last point lacks. A recovery
+    /// removes new threads. No old one has ended while the log is open.
+    fn is_for_new_thread(&self, current: &Current, call: &Syscall) -> bool {
+        match call.nr {
+            abi::SYS_CLONE | abi::SYS_CLONE3 => fork::parse(call.nr, &call.args, &current.memory())
+                .is_ok_and(|it| it.flags & fork::CLONE_THREAD != 0),
+            _ => inputs::sets_name(call) && !self.old_threads.contains(&call.tid()),
+        }
+    }
+
+    /// Whether a replay has an input that the process did not have before its next logged result.
+    fn is_new_to_replay(&self, digests: &Digests) -> bool {
+        let allowed = self.replay.as_ref().and_then(Replay::allowed_inputs);
+        allowed.is_some_and(|set| !digests.values.iter().all(|it| set.has_digest(*it)))
+    }
+
     fn on_input(&mut self, current: &mut Current, digests: Digests) -> io::Result<()> {
-        match self.replay.as_ref().and_then(Replay::allowed_inputs) {
-            Some(allowed) if digests.values.iter().all(|it| allowed.has_digest(*it)) => {}
-            Some(_) => {
-                let name = match &digests.path[..] {
-                    [] => "an open file".into(),
-                    path => format!("{:?}", String::from_utf8_lossy(path)),
-                };
-                return Err(give_up(current, Divergence::Input(name)));
-            }
-            None => self.recording.add_inputs(&digests),
+        if self.is_new_to_replay(&digests) {
+            let name = match &digests.path[..] {
+                [] => "an open file".into(),
+                path => format!("{:?}", String::from_utf8_lossy(path)),
+            };
+            return Err(give_up(current, Divergence::Input(name)));
+        }
+        if (self.replay.as_ref().and_then(Replay::allowed_inputs)).is_none() {
+            self.recording.add_inputs(&digests);
         }
         if self.replay.is_none() {
-            self.hashed += digests.bytes + HASHED_PER_SYSCALL;
+            self.allowance.spend(&digests);
         }
         Ok(())
     }
@@ -270,14 +282,6 @@ impl TaskLog {
             None => Ok(()),
         }
     }
-
-    /// `cpu` is the process's CPU time.
-    fn may_hash(&mut self, cpu: Duration) -> bool {
-        let computed = cpu.saturating_sub(std::mem::replace(&mut self.hashed_cpu, cpu));
-        self.hashed =
-            (self.hashed).saturating_sub((computed.as_secs_f64() * HASHED_PER_SECOND) as u64);
-        self.is_worker && self.hashed < MAX_HASHED
-    }
 }
 
 impl Protection {
@@ -288,7 +292,7 @@ impl Protection {
             queue::declared_fds(&call.args, &current.memory()),
         );
         log.library_fds.extend(declared.iter().copied().map(Fd));
-        let is_new = !std::mem::replace(&mut log.is_worker, true);
+        let is_new = !std::mem::replace(&mut log.expects_entries, true);
         is_new
             && !declared.is_empty()
             && !log.is_open
@@ -312,6 +316,9 @@ impl Protection {
             // It may block, and a point waits for the requests that the undo list reverses.
             return Ok(Some(Need::Log));
         }
+        if log.is_open && log.is_for_new_thread(current, call) {
+            return Ok(Some(Need::Nothing));
+        }
         if !log.is_in_use() {
             return Ok(None);
         }
@@ -319,31 +326,12 @@ impl Protection {
             log.candidate = Some(call.id());
             return Ok(Some(Need::Log));
         }
-        // A recovery removes new threads. No old one has ended, or the log would be closed.
-        let is_undone = match call.nr {
-            abi::SYS_CLONE | abi::SYS_CLONE3 => fork::parse(call.nr, &call.args, &current.memory())
-                .is_ok_and(|it| it.flags & fork::CLONE_THREAD != 0),
-            nr if classify::creates_private_fds(nr) => {
-                self.before_open(current)?;
-                current.may_batch_opens() && !classify::may_allocate_fd(current)
-            }
-            _ => false,
-        };
-        Ok(is_undone.then_some(Need::Nothing))
-    }
-
-    /// Call for a syscall with a final effect that [`Protection::classify_for_log`] has not taken.
-    pub(super) fn note_output(&mut self, current: &Current, call: &Syscall) {
-        let log = &mut self.task_log;
-        if log.output.is_some_and(|it| it != call.id()) {
-            log.close_for(current, "an unfinished write");
+        if !classify::creates_private_fds(call.nr) {
+            return Ok(None);
         }
-        log.output = log.may_hold_output(current, call).then_some(call.id());
-    }
-
-    /// Whether the log is only the last resort for this syscall.
-    pub fn is_output_for_log(&self, call: &Syscall) -> bool {
-        self.task_log.output == Some(call.id())
+        self.before_open(current)?;
+        let is_undone = current.may_batch_opens() && !classify::may_allocate_fd(current);
+        Ok(is_undone.then_some(Need::Nothing))
     }
 
     /// Call before the point of a request that the log has not taken.
@@ -362,7 +350,7 @@ impl Protection {
             let log = &mut self.task_log;
             log.busy_pipes
                 .on_point(fd, self.account.budget.borrowed_time());
-            log.is_worker |= log.busy_pipes.has(fd);
+            log.expects_entries |= log.busy_pipes.has(fd);
         }
         Ok(())
     }
@@ -394,7 +382,9 @@ impl Protection {
             }
             Input::None => Ok(()),
             Input::Unknown => log.on_unknown_input(current, name_of(call)),
-            _ if !log.may_hash(self.cpu) => log.on_unknown_input(current, name_of(call)),
+            _ if !log.allowance.has_room(self.cpu, log.expects_entries) => {
+                log.on_unknown_input(current, name_of(call))
+            }
             Input::Mapping => match log.inputs.of_mapping(current, call)? {
                 Some(digests) => log.on_input(current, digests),
                 None => Ok(()),
@@ -448,7 +438,12 @@ impl Protection {
         };
         let logged = log.replay.as_ref().and_then(Replay::allowed_inputs);
         match (log.inputs).of_reply(&current.memory(), (call, lookup), result, logged) {
-            Ok(digests) => log.on_input(current, digests),
+            Ok(mut digests) => {
+                if lookup.has_fd && log.is_new_to_replay(&digests) {
+                    digests.name_open_file(current, call.fd())?;
+                }
+                log.on_input(current, digests)
+            }
             Err(_) => log.on_unknown_input(current, name_of(call)),
         }
     }
@@ -463,7 +458,7 @@ impl Protection {
                 self.account.activity.on_wait_for_child();
                 return Ok(());
             }
-            _ if !log.is_worker => return Ok(()),
+            _ if !log.expects_entries => return Ok(()),
             abi::SYS_CLOSE => {
                 for fds in [&mut log.pipes, &mut log.library_fds, &mut log.new_fds] {
                     fds.remove(&call.fd());

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use super::input_set::InputSet;
 use super::inputs::Digests;
+use super::outputs::writes_atomically;
 use super::replay::Replay;
 use super::requests::{Loggable, Signature};
-use super::writes_atomically;
 use crate::guest::host::Syscall;
 use crate::guest::recovery::budget::MAX_CREDIT;
 use crate::guest::recovery::{Priority, Protection, journal};
@@ -245,7 +245,7 @@ pub fn is_recorded(thread: &Thread) -> bool {
 
 impl Protection {
     /// The request, if the log can hold it, and whether its entry would be checked.
-    fn as_loggable(
+    pub(super) fn as_loggable(
         &self,
         current: &Current,
         call: &Syscall,
@@ -357,6 +357,7 @@ impl Protection {
         recording.attach(current, (call, forward), kind, is_checked)?;
         let output = self.task_log.output.take_if(|it| *it == call.id());
         recording.contents.has_output |= output.is_some();
+        self.task_log.expects_entries = true;
         Ok(true)
     }
 

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
-use crate::home::warden::tree::Tree;
+use crate::home::warden::tree::{Tree, children_of};
 use crate::image::format::areas;
 use crate::image::store::journal::Append;
 use crate::sys::ids::{Fd, Pid};
@@ -247,7 +247,7 @@ fn others(tree: &Tree, writer: Pid) -> impl Iterator<Item = Pid> {
 }
 
 /// Whether the job has too many processes to inspect them for a write.
-fn is_large(tree: &Tree) -> bool {
+pub(crate) fn is_large(tree: &Tree) -> bool {
     tree.iter().nth(MAX_INSPECTED).is_some()
 }
 
@@ -263,11 +263,27 @@ fn bytes_read(tree: &Tree, writer: Pid) -> Option<(usize, u64)> {
         .then(|| counts.fold((0, 0), |(count, sum), (read, _)| (count + 1, sum + read)))
 }
 
-fn is_open_for_reading(Pid(pid): Pid, file: FileId) -> bool {
-    let is_readable = |(flags, _)| flags as i32 & libc::O_ACCMODE != libc::O_WRONLY;
+/// Whether another process is likely to write to the file too. Parents such as shells mostly have it
+/// open only for their children.
+pub(crate) fn has_other_writers(tree: &Tree, writer: Pid, fd: Fd) -> bool {
+    let Ok(file) = tracked::file_of(writer.0, fd.0) else {
+        return false;
+    };
+    let may_write =
+        |pid| children_of(pid).next().is_none() && is_open_except(pid, file, libc::O_RDONLY);
+    is_large(tree) || others(tree, writer).any(may_write)
+}
+
+fn is_open_for_reading(pid: Pid, file: FileId) -> bool {
+    is_open_except(pid, file, libc::O_WRONLY)
+}
+
+/// Whether a process has the file open with any other access mode than this one.
+fn is_open_except(Pid(pid): Pid, file: FileId, access_mode: i32) -> bool {
+    let has_other_mode = |(flags, _)| flags as i32 & libc::O_ACCMODE != access_mode;
     procfs::descriptors(pid).into_iter().flatten().any(|fd| {
         tracked::file_of(pid, fd).is_ok_and(|it| it == file)
-            && procfs::open_file(pid, fd).is_ok_and(is_readable)
+            && procfs::open_file(pid, fd).is_ok_and(has_other_mode)
     })
 }
 
