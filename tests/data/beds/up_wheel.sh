@@ -18,6 +18,9 @@ for command in $commands; do
     says "^$(echo "$command" | sed s/mosrc/mrc/) [0-9]"
 done
 [ -s venv/share/man/man1/mos-up.1 ]
+[ -s venv/share/doc/mos/docs/changelog.md ]
+grep -q '^  zstd-sys ' venv/share/doc/mos/NOTICES
+tar -xzOf release/*.tar.gz --wildcards '*/NOTICES' | cmp - venv/share/doc/mos/NOTICES
 echo installed
 
 # A tenth of the README's example.
