@@ -7,5 +7,6 @@ mod bench;
 mod imports;
 mod layering;
 mod man_pages;
+mod release;
 mod sources;
 mod unsafe_rule;
