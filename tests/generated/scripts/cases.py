@@ -212,7 +212,7 @@ def undefined(c):
         c.remote == "job" and c.moment == "closed"
     )
     if c.is_build and c.form == "append" and may_be_closed:
-        yield "a lost build's target is found only while it is open; see docs/limits.md"
+        yield "a lost build's target is found only while it is open; see docs/outages.md"
     is_executed = c.shell == "sh" and c.retry == "none" and not c.is_build
     if is_executed and c.context == "captured" and c.form in ("file", "append"):
         yield "the script ignores the status of a command that does not write to its pipe"
