@@ -2,7 +2,6 @@
 
 use crate::home::summary::SYS_PTRACE;
 use crate::sys::launch::OWN_REQUEST;
-use crate::sys::limits::RLIMIT_CPU;
 use crate::sys::seccomp::{Arg, CALLER_HIGH, CALLER_LOW, HIGH, Rule, Verdict};
 use crate::sys::{abi, optional};
 use crate::syscall::{Row, Test, strict, table};
@@ -143,20 +142,6 @@ pub(super) fn attaching() -> Vec<Rule> {
     [PTRACE_TRACEME, PTRACE_ATTACH, PTRACE_SEIZE]
         .map(|request| notify_if(SYS_PTRACE, &[(0, request)]))
         .into()
-}
-
-/// The rules for changes of the CPU time limit. Setting the present value still lifts a node's soft limit.
-pub(super) fn cpu_limit_changes() -> Vec<Rule> {
-    let query = Rule {
-        nr: abi::SYS_PRLIMIT64,
-        tests: vec![is(2, 0)],
-        verdict: Verdict::Allow,
-    };
-    vec![
-        notify_if(abi::SYS_SETRLIMIT, &[(0, RLIMIT_CPU)]),
-        query,
-        notify_if(abi::SYS_PRLIMIT64, &[(1, RLIMIT_CPU)]),
-    ]
 }
 
 /// The rules for set_robust_list(2), which glibc calls first in the child of a fork. Notifying the fork

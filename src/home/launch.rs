@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::config::{Paths, joining};
 use crate::home::habits;
 use crate::home::interface::{INSIDE, Settings};
 use crate::home::mover::start::no_way;
@@ -564,9 +563,6 @@ fn outside(options: &Options, has_summary: bool) -> io::Result<UnixStream> {
     rules.extend(interception::rules(intercept, optional));
     if intercept && self::has_workers(options) && seccomp::can_wait_killable() {
         rules.extend(filter::new_children());
-    }
-    if intercept && joining::planned_cpus(&Paths::from_env()).is_some() {
-        rules.extend(filter::cpu_limit_changes());
     }
     rules.extend(bound::seccomp_rule());
     rules.extend(has_summary.then(filter::attaching).unwrap_or_default());

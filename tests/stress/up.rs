@@ -245,6 +245,7 @@ fn cpu_time_limits_are_enforced_and_named() {
         "a limit that was passed on counts all",
         "a program may raise its soft limit",
         "a program may lift a node's soft limit, although home has none",
+        "a signal does not interrupt a change of the limit",
         "a node's own limit counts only the time there",
         "a node's kernel is not evaded",
         "a process at home is warned",

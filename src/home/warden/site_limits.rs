@@ -33,6 +33,7 @@ enum Notice {
     Approaching(Owner),
     Reached(Owner),
     ReachedRemotely(Source),
+    PassedSoftLimit,
     ProcessLimit,
     RemoteProcessLimit,
 }
@@ -64,8 +65,6 @@ struct Watched {
 pub(super) struct SiteLimits {
     /// Counts only the time used on this machine.
     pub login: CpuLimit,
-    /// The highest soft limit on CPU time that any process of the job has set.
-    pub highest_requested_s: u64,
     /// The cluster was made for jobs whose user may not know the limits that apply.
     is_enabled: bool,
     watched: HashMap<Pid, Watched>,
@@ -84,7 +83,6 @@ impl SiteLimits {
         let has_limit = is_enabled && [login, CpuLimit::own()] != [CpuLimit::NONE; 2];
         SiteLimits {
             login,
-            highest_requested_s: 0,
             is_enabled,
             watched: HashMap::new(),
             scan_at: has_limit.then_some(now + MIN_INTERVAL),
@@ -168,6 +166,18 @@ impl SiteLimits {
         };
         let limit = name(Duration::from_secs(limit_s));
         is_new.then(|| format!("{} has reached {limit}{origin}", label(pid)))
+    }
+
+    /// The message for a process without a soft limit that has passed the one of its allocation.
+    pub(super) fn on_soft_limit_passed(&mut self, pid: Pid, limit_s: u64) -> Option<String> {
+        let is_new = self.is_enabled && self.given.insert(Notice::PassedSoftLimit);
+        is_new.then(|| {
+            let (process, limit) = (label(pid), name(Duration::from_secs(limit_s)));
+            format!(
+                "warning: {process} has passed {limit}, which its allocation has as a soft limit; \
+                 it continues up to the hard one, because its own is unlimited"
+            )
+        })
     }
 
     /// The message for a `fork` that has failed with `EAGAIN`.

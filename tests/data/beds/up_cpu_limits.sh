@@ -54,8 +54,16 @@ run unlimited 2:unlimited 1 0 prlimit --cpu=unlimited $burn @2 3.2
 says finished
 run unlimited 2:unlimited 1 0 $burn @2 lift 3.2
 says finished
-run unlimited 2:unlimited 1 152 sh -c "prlimit --cpu=1 true; exec $burn @2 3.2"
+says "warning: .*(python3) has passed the CPU time limit of 2 s (ulimit -t), which its allocation has as a soft limit"
+run unlimited 1:2 1 137 $burn @2 3.2
+run 100 2:unlimited 1 152 sh -c "prlimit --cpu=1 true; exec $burn @2 3.2"
 echo "a program may lift a node's soft limit, although home has none"
+
+run unlimited unlimited 1 0 -h /usr/bin/python3 -c 'import resource as r, signal as s
+s.signal(s.SIGALRM, lambda *_: None); s.setitimer(s.ITIMER_REAL, 1e-4, 1e-4)
+for _ in range(20000): r.setrlimit(r.RLIMIT_CPU, (1000, 1000))
+s.setitimer(s.ITIMER_REAL, 0)'
+echo "a signal does not interrupt a change of the limit"
 
 run unlimited 2 1 0 $burn 2.5 @2 1
 says finished
@@ -63,7 +71,7 @@ echo "a node's own limit counts only the time there"
 
 # The node's kernel acts before the next report. Neither a return nor a recovery may follow.
 for limit in 152,2:unlimited 137,2; do
-    run unlimited "${limit#*,}" 1 "${limit%,*}" --survive $burn @2 2.4
+    run 100 "${limit#*,}" 1 "${limit%,*}" --survive $burn @2 2.4
     says "(python3) has reached the CPU time limit of 2 s (ulimit -t), which its allocation has"
     lacks "finished\|lost\|resumed"
 done

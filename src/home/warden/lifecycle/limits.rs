@@ -8,8 +8,7 @@ use crate::home::warden::Warden;
 use crate::home::warden::outage::tell_user;
 use crate::home::warden::site_limits::{Source, local_time};
 use crate::sys::ids::Pid;
-use crate::sys::seccomp::{Notification, Response};
-use crate::sys::{mem, process, process_limit};
+use crate::sys::{process, process_limit};
 use crate::wire::events::{Change, Event};
 use crate::wire::refusal::Refusal;
 
@@ -36,25 +35,17 @@ impl Warden {
         } else {
             (counted_s, Source::Node)
         };
+        // The process has raised its soft limit, or may have: lifting a limit that home lacks leaves no
+        // trace. The kernel adds a second with each SIGXCPU.
         let own_soft = CpuLimit::of(pid.0).soft;
-        // The process has raised its soft limit. The kernel adds a second with each SIGXCPU.
-        if own_soft > login.soft.max(local_time(pid).as_secs() + 1) {
+        if own_soft == u64::MAX || own_soft > login.soft.max(local_time(pid).as_secs() + 1) {
+            if own_soft == login.soft && (limit.soft..limit.hard).contains(&used_s) {
+                let message = self.site_limits.on_soft_limit_passed(pid, limit.soft);
+                self.name_limit(pid, message);
+            }
             limit.soft = u64::MAX;
-        } else if let Source::Node = source {
-            let requested = own_soft.min(self.site_limits.highest_requested_s);
-            limit.soft = limit.soft.max(requested);
         }
         self.enforce_cpu_limit(pid, used_s, limit, source);
-    }
-
-    /// A process is about to set a CPU time limit to the `struct rlimit` at `address`.
-    pub(crate) fn on_cpu_limit_change(&mut self, call: &Notification, address: u64) -> Response {
-        let mut soft = [0; 8];
-        if mem::read_exact(call.pid, address, &mut soft).is_ok() {
-            let highest = &mut self.site_limits.highest_requested_s;
-            *highest = u64::from_le_bytes(soft).max(*highest);
-        }
-        Response::Continue
     }
 
     fn enforce_cpu_limit(&mut self, pid: Pid, used_s: u64, limit: CpuLimit, source: Source) {

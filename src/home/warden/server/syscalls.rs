@@ -97,8 +97,6 @@ impl Warden {
             abi::SYS_OPEN => self.on_open(call, a, b, c),
             abi::SYS_OPENAT => self.on_open(call, b, c, d),
             abi::SYS_EXECVE | abi::SYS_SET_ROBUST_LIST => self.on_start(call),
-            abi::SYS_SETRLIMIT => Some(self.on_cpu_limit_change(call, b)),
-            abi::SYS_PRLIMIT64 => Some(self.on_cpu_limit_change(call, c)),
             abi::SYS_SETSID => {
                 if let Some(pid) = caller(call) {
                     self.register(pid);
