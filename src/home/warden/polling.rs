@@ -26,7 +26,7 @@ const IDLE_FULL_INTERVAL: Duration = Duration::from_secs(120);
 const BATCH: usize = 256;
 
 /// The least time from one batch of checks to the next, if the first has `used` this CPU time. Checks
-/// thus take a fiftieth of a CPU, which delays them only if dozens of deputies are active.
+/// thus take a fiftieth of a CPU, which delays them only if hundreds of deputies are active.
 pub(super) fn pause_after(used: Duration) -> Duration {
     (50 * used).min(2 * FULL_INTERVAL)
 }

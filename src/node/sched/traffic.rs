@@ -21,8 +21,9 @@ const ARRIVAL_CALLS: f64 = 32.0;
 /// The syscalls and megabytes that an import may need after it has loaded a library. They predict nothing.
 const IMPORT_CALLS: f64 = 400.0;
 const IMPORT_MB: f64 = 2.0;
-/// What is left of those after this time is that of other work.
+/// What is left of those after this time is that of other work, unless the guest has had less CPU time.
 const IMPORT_S: f64 = 8.0;
+const IMPORT_CPU_S: f64 = 0.2;
 /// A guest that is idle for more than this multiple of the predicted time waits for something else.
 const MAX_SCALE: f64 = 4.0;
 /// A guest waits noticeably from this part of its CPU time.
@@ -36,6 +37,13 @@ const USER_PER_SYSTEM: u64 = 6;
 /// Elapsed seconds, CPU seconds, syscalls that needed a request, and megabytes.
 type Counters = [f64; 4];
 
+/// It has passed once a guest has reached both numbers of seconds.
+#[derive(Clone, Copy, Default)]
+struct Deadline {
+    elapsed_s: f64,
+    cpu_s: f64,
+}
+
 #[derive(Clone, Copy)]
 struct Guest {
     home: Ipv4Addr,
@@ -46,7 +54,7 @@ struct Guest {
     reported: [f64; 2],
     /// Those up to which it counts as importing, and until when.
     imported: [f64; 2],
-    import_ends: f64,
+    import_ends: Deadline,
     /// The CPU seconds since it began to wait noticeably.
     slowed_cpu_s: Option<f64>,
     latest: Counters,
@@ -84,17 +92,27 @@ impl Traffic {
         let unchanged = old.filter(|it| it.reported == reported);
         let library_kb = unchanged.map_or_else(library_kb, |it| it.library_kb);
         let is_importing = old.is_some_and(|it| library_kb > it.library_kb);
+        let (elapsed_s, cpu_s) = (process.stayed, process.used / speed);
+        let after = |seconds| Deadline {
+            elapsed_s: elapsed_s + seconds,
+            cpu_s: cpu_s + IMPORT_CPU_S,
+        };
         let (imported, import_ends) = match old {
             _ if is_importing => (
                 [reported[0] + IMPORT_CALLS, reported[1] + IMPORT_MB],
-                process.stayed + IMPORT_S,
+                after(IMPORT_S),
             ),
-            Some(old) if process.stayed < old.import_ends => (old.imported, old.import_ends),
-            Some(old) => ([0, 1].map(|at| old.imported[at].min(old.reported[at])), 0.0),
-            None => ([ARRIVAL_CALLS, 0.0], f64::INFINITY),
+            Some(old) if elapsed_s < old.import_ends.elapsed_s || cpu_s < old.import_ends.cpu_s => {
+                (old.imported, old.import_ends)
+            }
+            Some(old) => (
+                [0, 1].map(|at| old.imported[at].min(old.reported[at])),
+                Deadline::default(),
+            ),
+            None => ([ARRIVAL_CALLS, 0.0], after(f64::INFINITY)),
         };
         let [calls, megabytes] = [0, 1].map(|at| (reported[at] - imported[at]).max(0.0));
-        let latest = [process.stayed, process.used / speed, calls, megabytes];
+        let latest = [elapsed_s, cpu_s, calls, megabytes];
         let old = old.filter(|it| it.cleared == sample.cleared && !is_importing);
         let guest = Guest {
             home,
@@ -318,6 +336,12 @@ mod tests {
             let second = returns_after(LAPTOP, 0.0, |_| [0.05, 35.0, 0.5, libraries]);
             assert_eq!(second.is_some(), returns);
         }
+    }
+
+    #[test]
+    fn an_import_may_take_long_on_a_busy_cpu() {
+        let starved = |second| [0.003, 3.0, 0.01, f64::from(second % 50 == 1)];
+        assert_eq!(returns_after(LAN, 0.0, starved), None);
     }
 
     #[test]
