@@ -88,6 +88,7 @@ fn any_process_logs_its_threads_and_contended_output() {
     with_only_required_points(
         r#"
         survives contended_file -L; grep -q 'replay of 2 requests' $MOS_LOG_FILE || fail "$(cat $MOS_LOG_FILE)"
+        rm lost; finishes idle_sibling -L
         "#,
     );
 }

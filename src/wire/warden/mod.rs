@@ -110,7 +110,7 @@ requests! {
     /// Whether the job reads this file. It is clean if a recovery would not truncate it yet, and
     /// exclusive if no other process has its open file description.
     "mosfollowed", 0, HOLD => IsFollowed(fd: Fd = ARG, is_clean: bool = MODE, is_exclusive: bool = PEAK) -> bool;
-    /// Whether another process of the job that has no children has this file open for writing.
+    /// Whether another instance of the same command has this file open for writing.
     "moswriters", 0, HOLD => HasOtherWriters(fd: Fd = ARG) -> bool;
     /// Returns the part that the job's budget grants. A warden that answers has stubs and movers that
     /// know every record and reply.

@@ -10,6 +10,7 @@ import hashlib
 import mmap
 import multiprocessing
 import os
+import re
 import select
 import signal
 import subprocess
@@ -371,9 +372,9 @@ def running_command():
         assert result.get() == step(b"inout")
 
 
-def count_points():
+def count_points(pattern="point of"):
     with open(os.environ["MOS_LOG_FILE"]) as log:
-        return log.read().count("point of")
+        return len(re.findall(pattern, log.read()))
 
 
 def busy_pipe():
@@ -470,13 +471,51 @@ def runtime():
     os._exit(0)
 
 
+def copy_input():
+    print_line(1, sys.stdin.read())
+    os._exit(0)
+
+
+def print_and_start_threads():
+    os.write(2, b"ready\n")
+    os.read(0, 1)
+    for _ in range(3):
+        print_line(1, None)
+        threading.Thread(target=threading.Event().wait).start()
+    print_line(1, None)
+    wait_until(os.path.exists, "lost")
+    os._exit(0)
+
+
+def idle_sibling():
+    """Another program only has the file open, so irreproducible output is undone. Threads need no point."""
+    command = [sys.executable, __file__, "print_and_start_threads"]
+    pipe = subprocess.PIPE
+    with open("stamps", "w") as file:
+        sibling = subprocess.Popen(["cat"], stdin=pipe, stdout=file)
+        child = subprocess.Popen(command, stdin=pipe, stdout=file, stderr=pipe)
+    child.stderr.readline()
+    move(child.pid)
+    before = count_points(r"point of .*Ok")
+    os.write(child.stdin.fileno(), b".")
+    wait_until(lambda: os.path.getsize("stamps") == 32)
+    assert count_points(r"point of .*Ok") <= before + 2
+    node_dies()
+    write("lost", "")
+    assert child.wait() == 0, child.stderr.read()
+    assert os.path.getsize("stamps") == 32
+    sibling.communicate()
+
+
 def contended_file():
     """The program is no worker, and its writes could be undone until another process writes."""
     write("records", "first\nsecond\n")
-    command, pipe = [sys.executable, __file__, "runtime"], subprocess.PIPE
+    command, pipe = [sys.executable, __file__], subprocess.PIPE
     with open("printed", "w") as file:
-        sibling = subprocess.Popen(["cat"], stdin=pipe, stdout=file)
-        child = subprocess.Popen(command, stdin=pipe, stdout=file, stderr=pipe)
+        sibling = subprocess.Popen([*command, "copy_input"], stdin=pipe, stdout=file)
+        child = subprocess.Popen(
+            [*command, "runtime"], stdin=pipe, stdout=file, stderr=pipe
+        )
     child.stderr.readline()
     move(child.pid)
     os.write(child.stdin.fileno(), b".")

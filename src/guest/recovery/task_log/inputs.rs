@@ -22,8 +22,8 @@ use crate::syscall::{self, Class, Fault, GuestMemory, entries, table};
 
 /// These tell the program only about itself, its node and the time, which a recovery may change anyway.
 #[rustfmt::skip]
-const NO_INPUT: [&str; 41] = [
-    "capget", "clock_getres", "clock_gettime", "clock_nanosleep", "clone", "clone3", "epoll_create1",
+const NO_INPUT: [&str; 42] = [
+    "capget", "clock_getres", "clock_gettime", "clock_nanosleep", "clone", "clone3", "close", "epoll_create1",
     "fadvise64", "futex", "getegid", "geteuid", "getgid", "getgroups", "getpgid", "getpgrp", "getpid",
     "getppid", "getpriority", "getresgid", "getresuid", "getrlimit", "getrusage", "getsid", "gettid",
     "getuid", "madvise", "nanosleep", "pipe", "pipe2", "prlimit64", "rt_sigaction", "rt_sigprocmask",
@@ -104,7 +104,6 @@ pub struct Lookup {
 enum Output {
     None,
     NewFd,
-    Close,
     /// The result is the length of this buffer.
     Bytes(usize),
     Vector,
@@ -123,7 +122,6 @@ impl Input {
             "mmap" => return Input::Mapping,
             "open" => (false, Some(0), &[1], Output::NewFd),
             "openat" => (true, Some(1), &[2], Output::NewFd),
-            "close" => (true, None, &[], Output::Close),
             "access" => (false, Some(0), &[1], Output::None),
             "faccessat" | "faccessat2" => (true, Some(1), &[2], Output::None),
             "stat" | "lstat" => (false, Some(0), &[], Output::Stat(1)),
@@ -213,6 +211,11 @@ pub fn add_words(hasher: &mut Hasher, words: impl IntoIterator<Item = u64>) {
 impl Inputs {
     pub fn has_used(&self, fd: Fd) -> bool {
         self.fds.contains_key(&fd)
+    }
+
+    /// Call before the syscall, since another thread may get the number before its result.
+    pub fn before_close(&mut self, fd: Fd) {
+        self.fds.remove(&fd);
     }
 
     /// Whether the program has learned anything through `fd` that a write would change.
@@ -308,7 +311,6 @@ impl Inputs {
                 };
                 self.fds.insert(Fd(result as i32), opened);
             }
-            (Output::Close, _) => drop(self.fds.remove(&call.fd())),
             (Output::Stat(_) | Output::Statx, _) => used.has_status |= is_about_fd,
             (_, abi::SYS_READ | abi::SYS_READV | abi::SYS_PREADV2 | abi::SYS_LSEEK) => {
                 used.digest = digest
@@ -416,7 +418,7 @@ fn add_output(
             add_status(hasher, mode, offsets.map(|it| word64(&statx, it)));
             return Ok(());
         }
-        Output::None | Output::NewFd | Output::Close | Output::Entries => return Ok(()),
+        Output::None | Output::NewFd | Output::Entries => return Ok(()),
     };
     let mut left = result;
     for (start, len) in buffers {

@@ -51,8 +51,9 @@ pub(super) struct TaskLog {
     /// The syscall of each thread whose reply is an input.
     awaited: HashMap<Pid, (u64, Lookup)>,
     allowance: HashAllowance,
-    /// The threads that the last point has. A recovery removes the others.
-    old_threads: HashSet<Pid>,
+    /// The threads that the last point has, if a recovery can remove all others. A new thread could
+    /// take the place of one that has ended.
+    old_threads: Option<HashSet<Pid>>,
     /// The fds that only the pool's library uses. Nothing depends on when a worker reads or closes them.
     library_fds: HashSet<Fd>,
     /// The pipes that the worker has created.
@@ -153,7 +154,7 @@ impl TaskLog {
             && !task.threads().iter().any(Thread::has_signals);
         self.expects_entries |= !task.forwarded_maps().is_empty();
         (self.inputs, self.new_fds, self.output) = Default::default();
-        self.old_threads = task.threads().iter().map(Thread::tid).collect();
+        self.old_threads = (self.is_open).then(|| task.threads().iter().map(Thread::tid).collect());
     }
 
     /// Call on arrival, if the deputy has a journal. The log ends at the offset `end` of that.
@@ -241,13 +242,15 @@ impl TaskLog {
             && !current.inbox().has_vfork_exited()
     }
 
-    /// Whether a syscall only creates a thread, or names one that the last point lacks. A recovery
-    /// removes new threads. No old one has ended while the log is open.
+    /// Whether a syscall only creates a thread, or names one that the last point lacks.
     fn is_for_new_thread(&self, current: &Current, call: &Syscall) -> bool {
+        let Some(old_threads) = &self.old_threads else {
+            return false;
+        };
         match call.nr {
             abi::SYS_CLONE | abi::SYS_CLONE3 => fork::parse(call.nr, &call.args, &current.memory())
                 .is_ok_and(|it| it.flags & fork::CLONE_THREAD != 0),
-            _ => inputs::sets_name(call) && !self.old_threads.contains(&call.tid()),
+            _ => inputs::sets_name(call) && !old_threads.contains(&call.tid()),
         }
     }
 
@@ -316,7 +319,7 @@ impl Protection {
             // It may block, and a point waits for the requests that the undo list reverses.
             return Ok(Some(Need::Log));
         }
-        if log.is_open && log.is_for_new_thread(current, call) {
+        if current.has_point() && log.is_for_new_thread(current, call) {
             return Ok(Some(Need::Nothing));
         }
         if !log.is_in_use() {
@@ -368,6 +371,9 @@ impl Protection {
             .awaited
             .remove(&call.tid())
             .is_some_and(|(id, _)| id != call.id());
+        if call.nr == abi::SYS_EXIT {
+            log.old_threads = None;
+        }
         if !log.is_open && log.replay.is_none() {
             return Ok(());
         }
@@ -375,6 +381,9 @@ impl Protection {
             return Ok(());
         } else if has_effect(call, need) {
             return self.before_unlogged_effect(current, call);
+        }
+        if call.nr == abi::SYS_CLOSE {
+            log.inputs.before_close(call.fd());
         }
         match Input::of(call) {
             _ if is_unanswered || usage != Use::None => {

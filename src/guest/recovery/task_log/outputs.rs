@@ -68,7 +68,9 @@ impl Protection {
         let Output::File(target) = output else {
             return Ok(false);
         };
-        Ok(self.as_loggable(current, call, forward).is_some()
+        // The workers of a pool are alike, but often only one of their tasks prints.
+        Ok(self.task_log.library_fds.is_empty()
+            && self.as_loggable(current, call, forward).is_some()
             && self.appends.expects_other_writers(current, target)?
             && self.record(current, call, forward)?)
     }

@@ -30,7 +30,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub enum Divergence {
     #[error("a repeated task has given another result")]
     Result,
-    #[error("{0} has changed since a finished task read it")]
+    #[error("{0} has changed since a finished task read it, or no such task has read it")]
     Input(String),
     #[error("a repeated task has behaved differently")]
     Behaviour,

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
-use crate::home::warden::tree::{Tree, children_of};
+use crate::home::warden::tree::{Tree, children_of, lineage};
 use crate::image::format::areas;
 use crate::image::store::journal::Append;
 use crate::sys::ids::{Fd, Pid};
@@ -247,7 +247,7 @@ fn others(tree: &Tree, writer: Pid) -> impl Iterator<Item = Pid> {
 }
 
 /// Whether the job has too many processes to inspect them for a write.
-pub(crate) fn is_large(tree: &Tree) -> bool {
+fn is_large(tree: &Tree) -> bool {
     tree.iter().nth(MAX_INSPECTED).is_some()
 }
 
@@ -263,15 +263,24 @@ fn bytes_read(tree: &Tree, writer: Pid) -> Option<(usize, u64)> {
         .then(|| counts.fold((0, 0), |(count, sum), (read, _)| (count + 1, sum + read)))
 }
 
-/// Whether another process is likely to write to the file too. Parents such as shells mostly have it
-/// open only for their children.
-pub(crate) fn has_other_writers(tree: &Tree, writer: Pid, fd: Fd) -> bool {
-    let Ok(file) = tracked::file_of(writer.0, fd.0) else {
+/// Whether another process is likely to write to the file too. Most that have inherited it never do, so
+/// only another instance of the same command counts, as under `xargs -P`. A wrong answer can cost the
+/// protection, but changes no result.
+pub(crate) fn has_other_writers(writer: Pid, fd: Fd) -> bool {
+    let command_line = |pid: Pid| std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let (Ok(file), Some(parent)) = (tracked::file_of(writer.0, fd.0), lineage(writer).nth(1))
+    else {
         return false;
     };
-    let may_write =
-        |pid| children_of(pid).next().is_none() && is_open_except(pid, file, libc::O_RDONLY);
-    is_large(tree) || others(tree, writer).any(may_write)
+    let own = command_line(writer);
+    let is_instance = |pid: &Pid| {
+        // The second word is the script of an interpreter.
+        let start = |line: &[u8]| Vec::from_iter(line.split(|it| *it == 0).take(2).map(Vec::from));
+        *pid != writer && start(&command_line(*pid)) == start(&own)
+    };
+    let is_forked = command_line(parent) == own;
+    let mut instances = children_of(parent).take(MAX_INSPECTED).filter(is_instance);
+    !is_forked && instances.any(|it| is_open_except(it, file, libc::O_RDONLY))
 }
 
 fn is_open_for_reading(pid: Pid, file: FileId) -> bool {

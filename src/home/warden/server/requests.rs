@@ -140,12 +140,7 @@ impl Warden {
                         .is_followed(&self.tree, (pid, fd), is_clean, is_exclusive),
                 )
             }
-            HasOtherWriters(fd) => {
-                if !followers::is_large(&self.tree) {
-                    self.refresh_active();
-                }
-                reply(followers::has_other_writers(&self.tree, pid, fd))
-            }
+            HasOtherWriters(fd) => reply(followers::has_other_writers(pid, fd)),
             _ => (self.on_journal_request(pid, request)).map_or(Response::Continue, reply),
         }
     }
