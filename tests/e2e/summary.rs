@@ -49,6 +49,30 @@ assert 8e6 < it["bytes_sent"] < 16e6 and 4e6 < it["bytes_received"] < 4.5e6, it
 }
 
 #[test]
+fn a_child_that_has_not_been_waited_for_counts_once() {
+    let script = r#"
+        cd $MOSIX_ROOT
+        cat >job.py <<'END'
+import os, time
+if not (child := os.fork()):
+    while time.process_time() < 0.5:
+        pass
+    os._exit(0)
+os.waitid(os.P_PID, child, os.WEXITED | os.WNOWAIT)
+# The warden looks at the children of a process whenever that has run.
+for _ in range(60):
+    time.sleep(0.05)
+os.wait()
+print(sum(os.times()[:4]))
+END
+        used=$(mosrun --summary $(python) job.py 2>err) || fail "$(cat err)"
+        shown=$(awk '/CPU time:/ { print $4 }' err)
+        awk "BEGIN { exit !($shown > 0.5 && $shown < $used + 0.3) }" || fail "$used s: $(cat err)"
+    "#;
+    playground(1, script);
+}
+
+#[test]
 fn installed_software_counts_as_traffic() {
     let script = r#"
         cd $MOSIX_ROOT; mkdir -p site-packages/big

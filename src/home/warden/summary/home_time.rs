@@ -1,9 +1,10 @@
 //! The CPU time that a job has used on its home node.
 //!
 //! The kernel adds the time of a child to the parent that waits for it. For other processes, such
-//! as orphans, the last sample counts.
+//! as orphans, the last sample counts. An account lasts until its process has been reaped, although
+//! the warden's table may drop a zombie and add it again.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use crate::sys::ids::Pid;
@@ -15,6 +16,7 @@ pub struct Reading {
     start_time: u64,
     pub parent: Pid,
     pub is_runnable: bool,
+    is_zombie: bool,
     /// It is a zombie, and died of `SIGKILL`.
     pub is_killed: bool,
     pub threads: u32,
@@ -31,11 +33,22 @@ impl Reading {
             start_time: stat.start_time,
             parent: Pid(stat.ppid),
             is_runnable: stat.state == b'R',
+            is_zombie: stat.is_over(),
             is_killed: stat.is_over() && stat.exit_status == libc::SIGKILL,
             threads: stat.threads,
             own_ns: tracked::cpu_ns(pid)?,
             waited_ns: stat.child_utime_ns + stat.child_stime_ns,
         })
+    }
+
+    /// A later reading of the same process, or `None` once that has been reaped.
+    fn renewed(self) -> Option<Reading> {
+        let exists = || tracked::exists_with(self.pid.0, |it| it.start_time == self.start_time);
+        match Reading::of(self.pid) {
+            Some(now) => (now.start_time == self.start_time).then_some(now),
+            // The warden may lack an fd.
+            None => exists().then_some(self),
+        }
     }
 
     pub fn total_ns(&self) -> u64 {
@@ -76,8 +89,23 @@ impl HomeTime {
         }
     }
 
-    /// Takes the readings of all processes. Returns whether one has exited.
-    pub fn update(&mut self, readings: &[Reading]) -> bool {
+    /// Takes the readings of the processes in the warden's table. Returns whether a process has exited.
+    pub fn sample(&mut self, listed: &[Reading]) -> bool {
+        let pids = HashSet::<_>::from_iter(listed.iter().map(|it| it.pid));
+        let mut others = Vec::from_iter(self.accounts.values().map(|it| it.last));
+        others.retain(|it| !pids.contains(&it.pid));
+        // A child that is read before its parent could be counted in both.
+        others.sort_unstable_by_key(|it| (it.start_time, it.pid));
+        let (mut all, mut has_exit) = (listed.to_vec(), false);
+        for (before, now) in others.into_iter().flat_map(|it| Some((it, it.renewed()?))) {
+            has_exit |= now.is_zombie && !before.is_zombie;
+            all.push(now);
+        }
+        self.update(&all) || has_exit
+    }
+
+    /// Takes the readings of all processes. Returns whether one has been reaped.
+    fn update(&mut self, readings: &[Reading]) -> bool {
         let waited = |it: &HomeTime| {
             it.accounts
                 .values()
@@ -123,6 +151,7 @@ mod tests {
             start_time: 0,
             parent,
             is_runnable: false,
+            is_zombie: false,
             is_killed: false,
             threads: 1,
             own_ns,
@@ -144,5 +173,25 @@ mod tests {
         assert_eq!(total(&[(2, 1, 2, 100)]), 71);
         assert_eq!(total(&[(2, 1, 2, 135)]), 76);
         assert_eq!(total(&[]), 76);
+    }
+
+    #[test]
+    fn a_zombie_counts_once_however_often_it_is_listed() {
+        let mut child = std::process::Command::new("true").spawn().unwrap();
+        let pid = Pid(child.id() as i32);
+        let zombie = loop {
+            match Reading::of(pid).filter(|it| it.is_zombie) {
+                Some(reading) => break reading,
+                None => std::thread::yield_now(),
+            }
+        };
+        let mut time = HomeTime::new(None);
+        time.sample(&[zombie]);
+        for _ in 0..10 {
+            assert!(!time.sample(&[]) && !time.sample(&[zombie]));
+        }
+        child.wait().unwrap();
+        assert!(time.sample(&[]));
+        assert!(time.total().as_nanos() < u128::from(2 * zombie.total_ns()));
     }
 }

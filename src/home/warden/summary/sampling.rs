@@ -142,7 +142,7 @@ impl Summary {
             .into_iter()
             .chain(order.into_iter().map(|it| it.1));
         let readings = Vec::from_iter(pids.filter_map(Reading::of));
-        let has_exit = self.home_time.update(&readings);
+        let has_exit = self.home_time.sample(&readings);
         let has_victim = has_exit || readings.iter().any(|it| it.is_killed);
         let (age, kills) = (self.elapsed().as_secs_f64(), self.cgroups.oom_kills());
         self.memory.on_oom_count(age, kills, has_victim);
