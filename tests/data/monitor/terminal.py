@@ -1,5 +1,6 @@
 """Runs jobs on pseudoterminals."""
 
+import json
 import os
 import pty
 import re
@@ -86,6 +87,37 @@ def advice():
     assert loud.text.endswith("50%"), repr(loud.text)
     loud.expect_end(FIRST + "50%\r\n" + ADVICE + LAST + r"all at home\r\n")
     silent.expect_end(FIRST + ADVICE + LAST + r"all at home\r\n")
+
+
+def whole_job():
+    """One process computes until it has caused advice, and then many do."""
+    code = """
+import os, select, sys, time
+print("preparing", flush=True)
+while not select.select([0], [], [], 0)[0]:
+    sum(range(100_000))
+for _ in range(os.cpu_count()):
+    if not os.fork():
+        end = time.monotonic() + 8
+        while time.monotonic() < end:
+            pass
+        os._exit(0)
+for _ in range(os.cpu_count()):
+    os.wait()
+"""
+    loud = Job("--workers", "--report", "out.json", sys.executable, "-c", code)
+    while "preparing" not in loud.text:
+        assert loud.read()
+    silent = Job("--workers", "cat")
+    while not re.search(ADVICE, silent.text):
+        assert silent.read()
+    silent.expect_end(FIRST + ADVICE + LAST + ".*\r\n")
+    loud.expect_end("(?s).*" + LAST + ".*")
+    with open("out.json") as report:
+        obstacle = json.load(report)["summary"]["obstacle"]
+    is_known = obstacle and obstacle["kind"] != "unknown"
+    wanted = ["{cause}; {remedy}".format(**obstacle)] if is_known else []
+    assert re.findall(r"idle for \d+ s: (.*)\r", loud.text) == wanted, loud.text
 
 
 globals()[sys.argv[1]]()

@@ -22,3 +22,8 @@ fn only_a_terminal_shows_the_hosts_and_their_use() {
 fn advice_waits_once_the_program_has_used_the_terminal() {
     check("advice");
 }
+
+#[test]
+fn advice_that_has_waited_describes_the_whole_job() {
+    check("whole_job");
+}

@@ -24,7 +24,7 @@ pub struct IdleSpells {
     /// The elapsed time and the CPU time when the job was last judged.
     judged: (f64, f64),
     unused: Unused,
-    /// The latest obstacle of each kind, with the seconds of all its spells.
+    /// The latest obstacle of each kind, with the seconds of all its spells. The newest is last.
     found: Vec<(Obstacle, f64)>,
 }
 
@@ -74,18 +74,31 @@ impl IdleSpells {
         true
     }
 
-    /// The obstacle that has lasted longest, and a sentence about it.
-    pub fn advice(&self) -> Option<(Kind, String)> {
-        let (found, seconds) = self.found.iter().max_by(|a, b| a.1.total_cmp(&b.1))?;
-        let Obstacle {
-            kind,
-            cause,
+    /// The advice for the latest spell. The job may have overcome the obstacles of earlier ones.
+    pub fn advice(&self) -> Option<Advice> {
+        let (obstacle, seconds) = self.found.last()?;
+        Some(Advice::new(obstacle, *seconds))
+    }
+
+    /// The advice for a job that has had spells, and has ended with this main obstacle.
+    pub fn final_advice(&self, obstacle: Option<&Obstacle>) -> Option<Advice> {
+        let seconds = self.found.iter().map(|it| it.1).reduce(|a, b| a + b)?;
+        let known = obstacle.filter(|it| it.kind != Kind::Unknown);
+        known.map(|it| Advice::new(it, seconds))
+    }
+}
+
+pub struct Advice {
+    pub remedy: &'static str,
+    pub text: String,
+}
+
+impl Advice {
+    fn new(Obstacle { cause, remedy, .. }: &Obstacle, seconds: f64) -> Advice {
+        Advice {
             remedy,
-        } = found;
-        Some((
-            *kind,
-            format!("most CPUs were idle for {seconds:.0} s: {cause}; {remedy}"),
-        ))
+            text: format!("most CPUs were idle for {seconds:.0} s: {cause}; {remedy}"),
+        }
     }
 }
 
@@ -95,9 +108,14 @@ mod tests {
     use crate::home::summary::Cpus;
     use crate::home::warden::summary::unused::Use;
 
-    /// For a job that keeps so many of ten CPUs busy for so many seconds.
     fn advice(phases: &[(u32, u32)]) -> String {
+        latest_and_final(phases).0
+    }
+
+    /// For a job that keeps so many of ten CPUs busy for so many seconds.
+    fn latest_and_final(phases: &[(u32, u32)]) -> (String, String) {
         let (mut spells, unused) = (IdleSpells::default(), Unused::default());
+        let mut whole = Unused::default();
         let mut job = Facts {
             cpus: Cpus {
                 home: 1,
@@ -138,8 +156,12 @@ mod tests {
                 ..Period::default()
             };
             spells.on_sample(&job, &period);
+            whole.add(job.cpus, &period);
         }
-        spells.advice().map(|it| it.1).unwrap_or_default()
+        job.unused = &whole;
+        let last = spells.final_advice(obstacle::choose(&job).as_ref());
+        let text = |it: Option<Advice>| it.map(|it| it.text).unwrap_or_default();
+        (text(spells.advice()), text(last))
     }
 
     #[test]
@@ -148,5 +170,14 @@ mod tests {
         assert_eq!(advice(&[(10, 99), (1, 15), (10, 99)]), "");
         assert!(advice(&[(3, 45)]).starts_with("most CPUs were idle for 42 s: too few workers"));
         assert!(advice(&[(10, 3600), (1, 25)]).contains("only part of the job was parallel"));
+    }
+
+    #[test]
+    fn later_advice_does_not_deny_what_the_job_has_done_since() {
+        let last = |phases| latest_and_final(phases).1;
+        assert!(last(&[(1, 30), (10, 8)]).contains("21 s: only part of the job was parallel"));
+        assert_eq!(last(&[(1, 30), (10, 3600)]), "");
+        assert_eq!(last(&[(1, 15)]), "");
+        assert!(advice(&[(1, 99), (10, 9), (1, 25)]).contains("only part of the job"));
     }
 }

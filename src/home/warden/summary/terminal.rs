@@ -9,9 +9,9 @@ use std::os::fd::AsRawFd;
 use std::time::{Duration, SystemTime};
 
 use super::Summary;
-use super::idle::IdleSpells;
+use super::idle::{Advice, IdleSpells};
 use super::memory::Shortage;
-use super::obstacle::{self, Kind};
+use super::obstacle;
 use super::report::Report;
 use super::unused::Period;
 use crate::home::summary::{Cpus, Display};
@@ -33,7 +33,8 @@ pub struct Terminal {
     /// Its modification time and modes while nothing else has used it. `None` if use cannot be detected.
     mark: Option<(SystemTime, Vec<u8>)>,
     pub spells: IdleSpells,
-    advised: Option<Kind>,
+    /// The remedy that has been printed.
+    advised: Option<&'static str>,
 }
 
 impl Terminal {
@@ -82,11 +83,11 @@ impl Terminal {
 
     fn advise(&mut self, tree: &Tree) {
         if self.advised.is_none()
-            && let Some((kind, text)) = self.spells.advice()
+            && let Some(Advice { remedy, text }) = self.spells.advice()
             && self.is_unused(tree)
             && self.write(&format!("mosrun: {}\n", printable(text)), Duration::ZERO)
         {
-            (self.advised, self.mark) = (Some(kind), self.set_mark());
+            (self.advised, self.mark) = (Some(remedy), self.set_mark());
         }
     }
 
@@ -121,7 +122,7 @@ impl Summary {
         }
     }
 
-    /// Prints the advice that has been held, and the use of the hosts.
+    /// Prints the advice for the whole job unless it has been given, and the use of the hosts.
     pub(super) fn close_terminal(&self, report: &Report) {
         let Some(terminal) = &self.terminal else {
             return;
@@ -133,10 +134,10 @@ impl Summary {
             .map(|it| format!("{}; {}", it.cause, it.remedy));
         let held = terminal
             .spells
-            .advice()
-            .filter(|it| terminal.advised != Some(it.0));
+            .final_advice(report.obstacle.as_ref())
+            .filter(|it| terminal.advised != Some(it.remedy));
         let lines = kill
-            .or(held.map(|it| it.1))
+            .or(held.map(|it| it.text))
             .into_iter()
             .chain([last_line(report)]);
         let text = printable(String::from_iter(lines.map(|it| format!("mosrun: {it}\n"))));
