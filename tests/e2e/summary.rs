@@ -34,6 +34,25 @@ fn the_summary_precedes_the_end_of_the_job() {
 }
 
 #[test]
+fn a_command_that_fails_at_once_gets_no_advice() {
+    let script = r#"
+        cd $MOSIX_ROOT
+        for command in ./misspelled "exit 1" 'kill -SEGV $$' "sleep 1.1; exit 1"; do
+            mosrun --summary --report out.html sh -c "$command" 2>err && fail "$command"
+            # A busy machine may have been too slow.
+            awk '/elapsed:/ { exit $3 >= 5 }' err || continue
+            grep -q elapsed: err && ! grep -q 'obstacle\|remedy' err || fail "$(cat err)"
+            ! grep -q 'id="obstacle"' out.html || fail "the page of $command"
+        done
+        mosrun --summary=json ./misspelled 2>&1 | grep -q '"obstacle":null' || fail JSON
+        mosrun --summary true 2>&1 | grep -q remedy: || fail "a short job"
+        mosrun --report out.json sh -c 'until grep running out.json; do sleep 0.1; done' >first
+        grep -q running first && ! grep -q short-job first || fail "a young job: $(cat first)"
+    "#;
+    playground(2, script);
+}
+
+#[test]
 fn time_and_bytes_are_counted_where_they_were_used() {
     let script = r#"
         mosrun --summary=json ./tour 2>&1 >out | python3 -c '

@@ -9,7 +9,8 @@ from browser import Browser
 HOSTILE = (
     '</pre></title>"><img src=x onerror=alert(1)><script>document.write(1)</script>'
 )
-WORK = "import os; assert os.open('/proc/self/whereami', os.O_CREAT) == 2; sum(range(10**7)); exit(5)"
+# A job that fails sooner has no obstacle.
+WORK = "import os, time; assert os.open('/proc/self/whereami', os.O_CREAT) == 2; sum(range(10**7)); time.sleep(5); exit(5)"
 
 command = [
     "mosrun",

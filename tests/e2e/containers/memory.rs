@@ -287,6 +287,6 @@ fn the_summary_names_an_oom_kill_at_home() {
             ends $!; grep -q 'obstacle: this node ran out of memory' errors || fail "$(cat errors)"
         done
         small mosrun --summary sh -c 'kill -9 $$' 2>errors &
-        ends $!; grep -q 'obstacle: the job was too short' errors || fail "$(cat errors)"
+        ends $!; grep -q elapsed: errors && ! grep -q obstacle: errors || fail "$(cat errors)"
     "#);
 }

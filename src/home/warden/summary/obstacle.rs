@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use super::document::State;
 use super::hook::CONTAINER;
 use super::memory::Shortage;
 use super::protection::ProtectionReport;
@@ -17,6 +18,8 @@ pub const LOCKED: &str = "automatic migration is disabled";
 /// The share of the unused CPU time that the main obstacle must explain.
 const SIGNIFICANT: f64 = 0.35;
 const MIN_SECONDS: f64 = 1.0;
+/// A script can take this long to import its modules and reach a mistake.
+const EARLY_FAILURE_SECONDS: f64 = 5.0;
 
 /// Words in a reason to stay at home, and its remedy.
 const REMEDIES: [(&str, &str); 9] = [
@@ -106,6 +109,16 @@ fn found(kind: Kind, cause: impl Into<String>, remedy: &'static str) -> Obstacle
         cause,
         remedy,
     }
+}
+
+/// Whether the job has run for long enough to show its obstacle. A lack of memory also explains a failure.
+pub fn can_judge(facts: &Facts, state: State) -> bool {
+    let min_seconds = match state {
+        State::Exited { exit_status: 0 } | State::Ended => 0.0,
+        State::Running => MIN_SECONDS,
+        State::Exited { .. } | State::Killed { .. } => EARLY_FAILURE_SECONDS,
+    };
+    facts.shortage.is_some() || facts.elapsed >= min_seconds
 }
 
 /// `None` if the job has filled the cluster.

@@ -25,7 +25,9 @@ impl Summary {
         self.read_times(tree);
         self.read_channels(tree);
         self.record(tree, self.age_at(self.sampled_at)..elapsed.as_secs_f64());
-        let report = self.report(elapsed);
+        let status = exit_trap::wait_status(self.root, &self.pidfd);
+        let state = status.map_or(State::Ended, State::of_wait_status);
+        let report = self.report(elapsed, state);
         let mut text = match self.request.format {
             Format::Json => serde_json::to_string(&report).unwrap_or_default() + "\n",
             Format::Text => report.to_string(),
@@ -35,8 +37,6 @@ impl Summary {
             }
         };
         if let Some(mut writer) = self.writer.take() {
-            let status = exit_trap::wait_status(self.root, &self.pidfd);
-            let state = status.map_or(State::Ended, State::of_wait_status);
             let document = self.document(state, report);
             if let Err(error) = writer.finish(&document) {
                 let file = writer.file.path().display();
@@ -54,7 +54,7 @@ impl Summary {
     pub(super) fn update_report_file(&mut self) {
         let age = self.elapsed();
         if let Some(mut writer) = self.writer.take_if(|it| it.is_due(age)) {
-            let report = self.report(age);
+            let report = self.report(age, State::Running);
             writer.update(age, self.document(State::Running, report));
             self.writer = Some(writer);
         }
@@ -66,7 +66,7 @@ impl Summary {
         Document::new(job, report, &self.timeline, |it| self.labels.of(it))
     }
 
-    fn report(&mut self, elapsed: Duration) -> Report {
+    fn report(&mut self, elapsed: Duration, state: State) -> Report {
         let mut times = self.remote_time.clone();
         *times.entry(self.home).or_default() += self.home_time.total();
         let peaks = BTreeMap::from_iter(self.memory.peaks());
@@ -81,6 +81,7 @@ impl Summary {
             "unused CPU seconds: {:.1?}",
             self.unused.by_cause(facts.cpus)
         );
+        let is_unjudged = !obstacle::can_judge(&facts, state);
         Report {
             elapsed_seconds: rounded(facts.elapsed),
             cpu_seconds: rounded(facts.home_time + facts.remote_time),
@@ -96,7 +97,8 @@ impl Summary {
             bytes_read_directly: self.traffic.direct_bytes(),
             recovery: self.protection.report(),
             journals: self.journals.report(),
-            obstacle: obstacle::choose(&facts),
+            obstacle: obstacle::choose(&facts).filter(|_| !is_unjudged),
+            is_unjudged,
             notes: self.notes.clone(),
             repeated_tasks: self.repeated_tasks,
         }

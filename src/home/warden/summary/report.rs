@@ -29,6 +29,9 @@ pub struct Report {
     pub recovery: Option<ProtectionReport>,
     pub journals: Option<JournalReport>,
     pub obstacle: Option<Obstacle>,
+    /// The job has done too little to have an obstacle, or to be free of one.
+    #[serde(skip)]
+    pub is_unjudged: bool,
     pub notes: Vec<String>,
     pub repeated_tasks: u64,
     #[serde(skip)]
@@ -176,6 +179,7 @@ impl fmt::Display for Report {
         }
         match &self.obstacle {
             Some(it) => line("obstacle:", &it.cause).and_then(|()| line("remedy:", it.remedy))?,
+            None if self.is_unjudged => {}
             None => line("obstacle:", "none")?,
         }
         if let Some(text) = self.describe_repeats() {

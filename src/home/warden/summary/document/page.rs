@@ -67,6 +67,7 @@ pub fn render(document: &Document) -> String {
 
 fn obstacle(document: &Document) -> String {
     match &document.summary.obstacle {
+        None if document.summary.is_unjudged => String::new(),
         None => r#"<p id="obstacle" class="none">No obstacle: the job has filled the cluster.</p>"#
             .into(),
         Some(it) => format!(
