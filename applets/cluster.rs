@@ -4,9 +4,10 @@ use std::io::{self, IsTerminal};
 use std::net::Ipv4Addr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::config::{Hosts, Paths};
+use crate::config::{Hosts, Paths, temporary};
 use crate::sys::{procfs, unix};
 use crate::wire::client::Client;
 use crate::wire::control::{
@@ -24,11 +25,35 @@ pub const REPORT_WAIT: Duration = Duration::from_secs(10);
 /// How often it is looked how far a move has come.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
+static MAY_FOLLOW: AtomicBool = AtomicBool::new(false);
+
 /// A connection to the mosd that the environment means.
 pub fn connect() -> io::Result<Client> {
-    let client = Client::connect(&Paths::from_env())?;
+    connect_to(&Paths::from_env())
+}
+
+pub fn connect_to(paths: &Paths) -> io::Result<Client> {
+    let client = Client::connect(paths)?;
     client.set_timeout(Some(ANSWER_WAIT))?;
     Ok(client)
+}
+
+/// Call if the user has not selected a cluster.
+pub fn allow_following() {
+    MAY_FOLLOW.store(true, Ordering::Relaxed);
+}
+
+/// For a viewer whose mosd does not answer: the other node that a new viewer would show, if any.
+pub fn successor(viewed: &Paths) -> Option<Paths> {
+    if !MAY_FOLLOW.load(Ordering::Relaxed) {
+        return None;
+    }
+    let temporary = || {
+        let [only] = <[_; 1]>::try_from(temporary::homes()).ok()?;
+        Some(only.paths)
+    };
+    let kept = Some(Paths::default_node()).filter(Paths::has_node);
+    kept.or_else(temporary).filter(|it| it != viewed)
 }
 
 /// Makes sure that mosd would obey: what it follows is not written first by somebody whom it does not.

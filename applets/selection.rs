@@ -9,7 +9,7 @@ use std::io::{self, IsTerminal};
 use clap::ArgMatches;
 
 use super::common::{USAGE, fail};
-use super::{Applet, mosctl, mosps, up};
+use super::{Applet, cluster, mosctl, mosps, up};
 use crate::config::Paths;
 use crate::config::temporary::{self, Node};
 use crate::sys::launch::set_variable;
@@ -61,8 +61,8 @@ pub(super) fn for_viewing(applet: &Applet, args: &[OsString]) -> Result<(), Erro
     if env::var_os(ROOT).is_some_and(|it| !it.is_empty()) || !only_views(applet, args) {
         return Ok(());
     }
-    let kept = Paths::from_env();
-    if !kept.secret().exists() && !kept.socket().exists() {
+    cluster::allow_following();
+    if !Paths::from_env().has_node() {
         return select(&temporary::homes());
     }
     if io::stderr().is_terminal()

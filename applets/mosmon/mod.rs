@@ -172,7 +172,7 @@ fn view_of(matches: &ArgMatches) -> View {
 fn watch(client: &mut Client, mut view: View, mut nodes: Vec<Node>) -> io::Result<i32> {
     let mut screen = Screen::open()?;
     let mut ask_at = Instant::now() + EVERY;
-    let mut anew = true;
+    let (mut anew, mut viewed) = (true, Paths::from_env());
     loop {
         let (columns, rows) = screen.size()?;
         let picture = draw::draw(&view, &nodes, columns, rows);
@@ -197,7 +197,7 @@ fn watch(client: &mut Client, mut view: View, mut nodes: Vec<Node>) -> io::Resul
         if Instant::now() >= ask_at {
             match self::nodes(client) {
                 Ok(known) => nodes = known,
-                Err(_) => follow(client, &mut nodes),
+                Err(_) => follow(&mut viewed, client, &mut nodes),
             }
             ask_at = Instant::now() + EVERY;
         }
@@ -205,8 +205,11 @@ fn watch(client: &mut Client, mut view: View, mut nodes: Vec<Node>) -> io::Resul
 }
 
 /// mosd has ended: until another one runs, nothing is known of any node.
-fn follow(client: &mut Client, nodes: &mut [Node]) {
-    match cluster::connect() {
+fn follow(viewed: &mut Paths, client: &mut Client, nodes: &mut [Node]) {
+    if let Some(next) = cluster::successor(viewed) {
+        *viewed = next;
+    }
+    match cluster::connect_to(viewed) {
         Ok(fresh) => *client = fresh,
         Err(_) => nodes.iter_mut().for_each(|node| node.alive = false),
     }

@@ -117,9 +117,14 @@ impl Paths {
         })
     }
 
+    /// Whether a node is configured or running here.
+    pub(crate) fn has_node(&self) -> bool {
+        self.secret().exists() || self.socket().exists()
+    }
+
     /// The machine's node if it is configured, else the user's own if that is. Once a process has
     /// found a node, it keeps it.
-    pub(super) fn default_node() -> Paths {
+    pub(crate) fn default_node() -> Paths {
         static FOUND: OnceLock<Paths> = OnceLock::new();
         if let Some(paths) = FOUND.get() {
             return paths.clone();

@@ -183,6 +183,16 @@ fn a_temporary_cluster_can_be_watched() {
 }
 
 #[test]
+fn viewers_follow_the_next_temporary_cluster() {
+    let lines = [
+        "a dashboard waits for the first cluster",
+        "viewers follow",
+        "a selected cluster stays selected",
+    ];
+    expect("follow", &lines);
+}
+
+#[test]
 fn the_obvious_command_line_works_or_is_corrected() {
     let lines = [
         "a missing separator is suggested",

@@ -63,7 +63,7 @@ pub fn start(shared: &Shared, arguments: bool) -> io::Result<()> {
 
 fn watch_jobs(shared: &Shared) {
     loop {
-        let node = Paths::from_env();
+        let node = shared.paths();
         let mut jobs = Vec::from_iter(job_view::all_jobs().into_iter().flat_map(job_view::fetch));
         jobs.retain(|it| node.root() == Path::new(&it.cluster));
         shared.lock().jobs = jobs;
@@ -72,16 +72,22 @@ fn watch_jobs(shared: &Shared) {
 }
 
 fn watch_cluster(shared: &Shared, due: &mpsc::Sender<Ipv4Addr>) {
-    let hosts = Hosts::of(&Paths::from_env()).without_resolver();
     let mut names = HashMap::new();
-    let mut name = |node| {
-        names
-            .entry(node)
-            .or_insert_with(|| hosts.name(node))
-            .clone()
-    };
     loop {
-        let result = query_cluster(&mut name).map_err(|error| error.to_string());
+        let (paths, mut hosts) = (shared.paths(), None);
+        let mut name = |node| {
+            let read = || Hosts::of(&paths).without_resolver();
+            let look_up = || hosts.get_or_insert_with(read).name(node);
+            names.entry(node).or_insert_with(look_up).clone()
+        };
+        let result = query_cluster(&paths, &mut name).map_err(|error| error.to_string());
+        if result.is_err()
+            && let Some(next) = cluster::successor(&paths)
+        {
+            names.clear();
+            shared.lock().follow(next);
+            continue;
+        }
         shared.lock().on_cluster(result);
         for node in shared.lock().homes.take_due(Instant::now()) {
             // The receivers never exit.
@@ -91,8 +97,8 @@ fn watch_cluster(shared: &Shared, due: &mpsc::Sender<Ipv4Addr>) {
     }
 }
 
-fn query_cluster(name: &mut dyn FnMut(Ipv4Addr) -> Option<String>) -> io::Result<Cluster> {
-    let mut client = cluster::connect()?;
+fn query_cluster(paths: &Paths, name: &mut dyn FnMut(Ipv4Addr) -> Option<String>) -> io::Result<Cluster> {
+    let mut client = cluster::connect_to(paths)?;
     let status = cluster::status(&mut client)?;
     let FromMosd::World { own, partners } = client.ask(&ToMosd::World)? else {
         return Err(cluster::unexpected());
@@ -143,7 +149,7 @@ fn update_home(shared: &Shared, node: Ipv4Addr, arguments: bool) {
 
 /// Also stores the summary that follows the reply.
 fn query_home(shared: &Shared, node: Ipv4Addr) -> io::Result<Activity> {
-    let mut stream = cluster::connect()?.connect_node(node)?;
+    let mut stream = cluster::connect_to(&shared.paths())?.connect_node(node)?;
     stream.set_read_timeout(Some(cluster::REPORT_WAIT))?;
     write_frame(&mut stream, &Opening::Monitor)?;
     let activity = read_frame(&mut stream, LIMIT)?;
@@ -172,14 +178,14 @@ fn look_up_user(shared: &Shared, uid: u32) {
 
 fn watch_queue(shared: &Shared, arguments: bool) {
     loop {
-        let mut result = listing(&Paths::from_env()).map_err(|error| error.to_string());
+        let mut result = listing(&shared.paths()).map_err(|error| error.to_string());
         let jobs = result.as_mut().map_or(&mut [][..], |it| &mut it.jobs);
         let interval = INTERVAL.max(INTERVAL_PER_JOB * jobs.len() as u32);
         for job in jobs.iter_mut().map(|entry| &mut entry.job) {
             look_up_user(shared, job.uid);
             job.command = shown_command(&job.command, arguments);
         }
-        let mut finished = History::of(&Paths::from_env()).recent().unwrap_or_default();
+        let mut finished = History::of(&shared.paths()).recent().unwrap_or_default();
         for job in &mut finished {
             look_up_user(shared, job.uid);
             job.command = shown_command(&job.command, arguments);
@@ -200,18 +206,16 @@ fn shown_command(command: &str, arguments: bool) -> String {
 }
 
 fn watch_findings(shared: &Shared) {
-    let reachability = || -> Vec<bool> {
-        let model = shared.lock();
+    let reachability = || {
+        let (paths, model) = (shared.paths(), shared.lock());
         let has_mosd = model.cluster.current().is_some();
-        model
-            .nodes()
-            .iter()
-            .map(|node| has_mosd && node.is_reachable())
-            .collect()
+        let nodes = model.nodes().iter();
+        let states = nodes.map(|node| has_mosd && node.is_reachable());
+        (paths, Vec::from_iter(states))
     };
     loop {
         let before = reachability();
-        let result = doctor::run().map_err(|error| error.to_string());
+        let result = doctor::run(&shared.paths()).map_err(|error| error.to_string());
         shared.lock().findings.update(result);
         let nodes = shared.lock().nodes().len() as u32;
         for _ in 0..DOCTOR_SPEEDUP {

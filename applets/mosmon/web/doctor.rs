@@ -4,6 +4,7 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use crate::config::Paths;
 use crate::sys::{spawn, unix};
 use serde::Serialize;
 
@@ -23,9 +24,10 @@ pub struct Findings {
 }
 
 /// A child process releases the memory of the doctor's many threads when it exits.
-pub fn run() -> io::Result<Findings> {
+pub fn run(node: &Paths) -> io::Result<Findings> {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("mosctl").arg("doctor");
+    command.env("MOSIX_ROOT", node.root());
     spawn::dies_with_us(&mut command, unix::SIGKILL);
     let output = command.output()?;
     parse(&String::from_utf8_lossy(&output.stdout))

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use crate::config::Paths;
 use crate::sys::process::realtime_ns;
 use crate::wire::job_view::JobView;
 use crate::wire::monitor::Activity;
@@ -83,6 +84,8 @@ pub struct Cluster {
 
 #[derive(Default)]
 pub struct Model {
+    /// The node that is queried, if it is not the one with which the monitor has started.
+    followed: Option<Paths>,
     pub cluster: Source<Cluster>,
     pub queue: Source<Listing>,
     /// The last jobs that were submitted on this node and have ended, oldest first.
@@ -99,6 +102,16 @@ pub struct Model {
 }
 
 impl Model {
+    /// Turns to another cluster, whose nodes may have the same addresses. The history continues.
+    pub fn follow(&mut self, node: Paths) {
+        *self = Model {
+            followed: Some(node),
+            history: std::mem::take(&mut self.history),
+            users: std::mem::take(&mut self.users),
+            ..Model::default()
+        };
+    }
+
     pub fn nodes(&self) -> &[Node] {
         self.cluster.last().map_or(&[], |cluster| &cluster.nodes)
     }
@@ -153,6 +166,12 @@ impl Model {
 pub struct Shared(Arc<Mutex<Model>>);
 
 impl Shared {
+    /// The node that is queried.
+    pub fn paths(&self) -> Paths {
+        let followed = self.lock().followed.clone();
+        followed.unwrap_or_else(Paths::from_env)
+    }
+
     pub fn lock(&self) -> MutexGuard<'_, Model> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
