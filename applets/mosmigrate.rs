@@ -67,7 +67,7 @@ pub fn run(args: &[OsString]) -> i32 {
             .unwrap_or_else(|error| fail("mosmigrate", error));
     }
     let Ok(pid @ 1..) = first.parse::<i32>() else {
-        eprintln!("mosmigrate: invalid PID \"{first}\" (see \"mosmigrate --help\")");
+        eprintln!("mosmigrate: invalid PID \"{first}\" (see \"mos migrate --help\")");
         return USAGE;
     };
     match order(pid, target, wait, status) {
@@ -126,7 +126,7 @@ fn order(pid: i32, target: &str, wait: bool, status: Option<u8>) -> io::Result<O
             let guests = cluster::list(&mut client, false, true)?;
             if !guests.iter().any(|guest| guest.pid == pid) {
                 return Err(io::Error::other(format!(
-                    "{pid} is not a guest on this node (mosps -V lists guests)"
+                    "{pid} is not a guest on this node (mos ps -V lists guests)"
                 )));
             }
             Target::Home

@@ -193,7 +193,8 @@ fn failed(name: &str, (status, why): (i32, String)) -> i32 {
 }
 
 pub fn usage(name: &str, what: &str) -> i32 {
-    eprintln!("{name}: {what} (see \"{name} --help\")");
+    let word = name.trim_start_matches("mos");
+    eprintln!("{name}: {what} (see \"mos {word} --help\")");
     NOT_STARTED
 }
 

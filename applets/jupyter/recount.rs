@@ -49,7 +49,7 @@ fn notice(cpus: &io::Result<Cpus>, failure: Option<&str>) -> String {
         (Ok(cpus), None) if cpus.incompatible > 0 => {
             "the other nodes lack features of this CPU".to_owned()
         }
-        (Ok(_), None) => "no other node is available; run \"mosctl doctor\"".to_owned(),
+        (Ok(_), None) => "no other node is available; run \"mos ctl doctor\"".to_owned(),
     };
     format!("this kernel runs on this machine only: {why}")
 }

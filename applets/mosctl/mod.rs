@@ -148,7 +148,7 @@ pub fn run(args: &[OsString]) -> i32 {
     let function = FUNCTIONS.iter().find(|(other, ..)| *other == name);
     let most = function.map_or(0, |(_, most, _)| *most);
     if let Some(word) = words.get(most) {
-        eprintln!("mosctl: unexpected argument \"{word}\" for \"{name}\" (see \"mosctl --help\")");
+        eprintln!("mosctl: unexpected argument \"{word}\" for \"{name}\" (see \"mos ctl --help\")");
         return USAGE;
     }
     let encoding = Encoding::selected(&matches);
@@ -198,7 +198,7 @@ fn call(name: &str, words: &[&str]) -> io::Result<()> {
 fn drain(request: Admin) -> io::Result<()> {
     order(request)?;
     if let count @ 1.. = status::local_batch_jobs().running {
-        eprintln!("mosctl: batch jobs still running on this node: {count} (see mosps -A)");
+        eprintln!("mosctl: batch jobs still running on this node: {count} (see mos ps -A)");
     }
     Ok(())
 }

@@ -280,7 +280,7 @@ pub fn local_status() -> io::Result<()> {
                 0 => String::new(),
                 more => format!(", and {more} more"),
             };
-            println!("Trouble:   {first}{more} (run mosctl doctor for details)");
+            println!("Trouble:   {first}{more} (run mos ctl doctor for details)");
         }
     }
     show(&report, Some(local_batch_jobs()));

@@ -299,7 +299,7 @@ fn status(
         said.push(count(nodes));
     }
     if nodes.iter().any(|node| node.cut) {
-        said.push("!: no connection (mosctl doctor)".to_string());
+        said.push("!: no connection (mos ctl doctor)".to_string());
     }
     said.push("h: help".to_string());
     let line = words::joined(&said, picture.columns);

@@ -99,7 +99,7 @@ pub fn run(args: &[OsString]) -> i32 {
             show(&options).map_or_else(|error| fail("mosps", error), |()| 0)
         }
         Err(what) => {
-            eprintln!("mosps: {what} (see \"mosps --help\")");
+            eprintln!("mosps: {what} (see \"mos ps --help\")");
             USAGE
         }
     }

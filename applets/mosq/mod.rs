@@ -88,7 +88,7 @@ pub fn run(args: &[OsString]) -> i32 {
             resolve(target).and_then(|jobs| client::control(&Paths::from_env(), action, jobs))
         }
         Err(why) => {
-            eprintln!("mosq: {why} (see \"mosq --help\")");
+            eprintln!("mosq: {why} (see \"mos q --help\")");
             return USAGE;
         }
     };

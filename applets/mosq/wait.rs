@@ -52,7 +52,7 @@ pub fn wait(id: Option<JobId>) -> io::Result<usize> {
         eprintln!("mosq: job {} {}: {command}", job.pid, job.end);
     }
     if let more @ 1.. = failed.len().saturating_sub(MAX_LISTED) {
-        eprintln!("mosq: {more} more jobs failed (see \"mosq history\")");
+        eprintln!("mosq: {more} more jobs failed (see \"mos q history\")");
     }
     Ok(failed.len())
 }

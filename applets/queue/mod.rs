@@ -230,7 +230,7 @@ impl Queue {
             if exit == Exit::Checkpointed {
                 let number = line.number;
                 self.say(&format!(
-                    "line {number} was checkpointed and is unfinished; resume it with mosrun -R"
+                    "line {number} was checkpointed and is unfinished; resume it with mos run -R"
                 ));
             }
             let interrupted = self.wish.is_some() && self.jobs.were_signaled();

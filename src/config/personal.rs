@@ -77,6 +77,15 @@ impl Paths {
             .then_some(option)
     }
 
+    /// Tells the user how to replace this node's mosd with the installed version.
+    pub(crate) fn how_to_upgrade(&self) -> String {
+        match self.up_option() {
+            _ if self.is_temporary() => "start a new cluster with mos up".into(),
+            Some(option) => format!("run \"mos up{option}\" on node 1"),
+            None => "restart mosd".into(),
+        }
+    }
+
     /// Tells the user how to start this node's mosd.
     pub(crate) fn how_to_start(&self) -> String {
         match self.up_option() {

@@ -28,7 +28,7 @@ const FEATURES_TIMEOUT: Duration = Duration::from_secs(1);
 const PORTABLE_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-pub(crate) const ADVICE: &str = "mosrun --portable can use them, but may change rounding";
+pub(crate) const ADVICE: &str = "--portable can use them, but may change rounding";
 
 /// The endings of the options that make a compiler examine the CPU.
 const NATIVE_OPTIONS: [&[u8]; 4] = [b"arch=native", b"tune=native", b"cpu=native", b"-xHost"];

@@ -543,9 +543,10 @@ fn outside(options: &Options, has_summary: bool) -> io::Result<UnixStream> {
         Ok((node, start_warden(&mut client, &text)?))
     })?;
     if !options.private.are_none() && !warden.private {
-        return Err(io::Error::other(
-            "no directory is available for private files: check private.conf, and restart mosd if it was upgraded",
-        ));
+        return Err(io::Error::other(format!(
+            "no directory is available for private files: check private.conf; if mos was upgraded, {}",
+            Paths::from_env().how_to_upgrade()
+        )));
     }
     // Kernels without that rule do not know the call.
     let _ = process::set_tracer(warden.guard);

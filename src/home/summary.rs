@@ -8,6 +8,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use crate::config::Paths;
 use crate::sys::launch::interface_tell;
 use crate::wire::warden::{BeginSummary, Call};
 
@@ -118,7 +119,8 @@ impl Request {
         });
         match (result, self.option()) {
             (Err(error), Some(option)) => Err(io::Error::other(format!(
-                "cannot apply {option}: {error}; restart mosd if it was upgraded"
+                "cannot apply {option}: {error}; if mos was upgraded, {}",
+                Paths::from_env().how_to_upgrade()
             ))),
             _ => Ok(()),
         }

@@ -404,8 +404,9 @@ impl Client {
         io::Error::new(
             kind,
             format!(
-                "mosd closed the connection at {}: if it has exited or is a different version, start it again with \"mosd\"",
-                socket.display()
+                "mosd closed the connection at {}: if it has exited or is a different version, {}",
+                socket.display(),
+                self.paths.how_to_start()
             ),
         )
     }

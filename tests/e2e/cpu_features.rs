@@ -92,7 +92,7 @@ fn an_instruction_that_would_not_fault_is_required() {
         until_ok sh -c 'mosrun --workers true 2>&1 | grep "lacks abm"'
         library own.so "int zeros(int x) { return __builtin_clz(x); }"; cp own.so libzstd.so
         gives "refused ok;" mosrun --workers $probe 2
-        [ "$(grep -c 'lacks abm; mosrun --portable' errors)" = 1 ] || fail "$(cat errors)"
+        [ "$(grep -c 'lacks abm; --portable' errors)" = 1 ] || fail "$(cat errors)"
         gives "0 refused 3 ok;" mosrun --portable $probe ./own.so 2 3
         gives "2 0 3 ok;refused 0 3 ok;" mosrun --portable $probe twice 2 ./libzstd.so 3
     "#);

@@ -30,7 +30,7 @@ pub fn notes(nodes: &[(&str, &Report)]) -> Vec<String> {
             count => format!(" and {count} more"),
         };
         (!listed.is_empty())
-            .then(|| format!("{effect} on {listed}{more} (undo it with mosctl {command})"))
+            .then(|| format!("{effect} on {listed}{more} (undo it with mos ctl {command})"))
     };
     MODES.into_iter().filter_map(note).collect()
 }

@@ -97,7 +97,10 @@ fn watch_cluster(shared: &Shared, due: &mpsc::Sender<Ipv4Addr>) {
     }
 }
 
-fn query_cluster(paths: &Paths, name: &mut dyn FnMut(Ipv4Addr) -> Option<String>) -> io::Result<Cluster> {
+fn query_cluster(
+    paths: &Paths,
+    name: &mut dyn FnMut(Ipv4Addr) -> Option<String>,
+) -> io::Result<Cluster> {
     let mut client = cluster::connect_to(paths)?;
     let status = cluster::status(&mut client)?;
     let FromMosd::World { own, partners } = client.ask(&ToMosd::World)? else {

@@ -4,6 +4,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use crate::applets::cluster::{self, Status};
+use crate::config::Paths;
 use crate::wire::again::with_mosd;
 use crate::wire::control::NodeInfo;
 use crate::wire::load::Load;
@@ -25,9 +26,10 @@ fn status() -> io::Result<Status> {
 
 pub fn require_extensions() -> io::Result<()> {
     match status()?.me.load {
-        Some((load, _)) if load.flags & SUPPORTS_EXTENSIONS == 0 => Err(io::Error::other(
-            "this node's mosd is too old for these options: restart mosd",
-        )),
+        Some((load, _)) if load.flags & SUPPORTS_EXTENSIONS == 0 => Err(io::Error::other(format!(
+            "this node's mosd is too old for these options: {}",
+            Paths::from_env().how_to_upgrade()
+        ))),
         _ => Ok(()),
     }
 }

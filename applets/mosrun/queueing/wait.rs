@@ -172,7 +172,7 @@ impl QueueOptions {
         let mut notify = || {
             if std::mem::take(&mut shows_notice) {
                 let pid = process::pid();
-                eprintln!("mosrun: waiting in the queue (see \"mosq why {pid}\")");
+                eprintln!("mosrun: waiting in the queue (see \"mos q why {pid}\")");
             }
         };
         loop {

@@ -135,7 +135,7 @@ impl<'a> Drain<'a> {
             } else if last_progress.elapsed() > timeout::scaled(STALL_TIMEOUT) {
                 // Even --force must not end a large process that is still migrating.
                 return Err(io::Error::other(format!(
-                    "after {} s, {what} did not return home{cause}; see mosps -w there, \
+                    "after {} s, {what} did not return home{cause}; see mos ps -w there, \
                      and repeat this command to wait longer",
                     last_progress.elapsed().as_secs()
                 )));

@@ -90,7 +90,7 @@ impl Manager {
             let (paths, node, events) = (self.paths.clone(), member.address(), self.events.clone());
             let option = match self.options.has_command {
                 true => "mos up --portable",
-                false => "mosrun --portable",
+                false => "mos run --portable",
             };
             let test = self.test;
             let run =

@@ -315,7 +315,8 @@ impl Clients {
         if self.rejected.insert(pid) {
             log::warn!("rejected process {pid}: {why}; its programs keep running");
         }
-        let advice = format!("{why}: restart mosd after an upgrade");
+        let how = crate::config::Paths::from_env().how_to_upgrade();
+        let advice = format!("{why}: after an upgrade, {how}");
         // The client is disconnected in any case.
         let _ = self.send(Message::error(id, advice));
         io::Error::other(why.to_string())

@@ -165,7 +165,7 @@ impl Cluster {
         match self.config().member(node) {
             Some(Member::Own) => None,
             Some(Member::Partner(partner)) if self.modes().isolated => Some(format!(
-                "this node is disconnected from {} (mosctl rejoin reconnects it)",
+                "this node is disconnected from {} (mos ctl rejoin reconnects it)",
                 partner.name
             )),
             Some(Member::Partner(partner)) if !partner.can_go => Some(format!(
@@ -230,9 +230,9 @@ impl Cluster {
         let why = if others.is_empty() || !all(&|node| self.reachability.is_unreachable(node)) {
             return;
         } else if all(&|node| self.reachability.connect_error(node).is_none()) {
-            "no other node can connect to this one (see mosctl doctor)"
+            "no other node can connect to this one (see mos ctl doctor)"
         } else {
-            "no connection to any other node (see mosctl doctor)"
+            "no connection to any other node (see mos ctl doctor)"
         };
         for info in procs {
             if info.from.is_none() && info.place == Place::Home {

@@ -213,7 +213,7 @@ impl Home {
         let count = self.jobs.iter().len();
         if count >= self.clients.max_jobs() {
             return Err(Reply::Unavailable(format!(
-                "the queue is full ({count} jobs from this node): submit fewer at a time with mosrun -S, or raise mosd's limit on open files"
+                "the queue is full ({count} jobs from this node): submit fewer at a time with \"mos run -S\", or raise mosd's limit on open files"
             )));
         }
         Ok(())
@@ -232,7 +232,7 @@ impl Home {
         self.queries.retain(|token, pending| {
             let is_repeatable = !std::mem::take(&mut pending.is_sent) || pending.query == Query::List;
             if !is_repeatable {
-                let why = "the queue manager was lost; check with \"mosq listall\" whether the change was made";
+                let why = "the queue manager was lost; check with \"mos q listall\" whether the change was made";
                 self.clients.reply(*token, &Reply::Failed(why.into()));
             }
             is_repeatable

@@ -77,7 +77,8 @@ fn connect_after(mut mosd: Client, paths: &Paths) -> io::Result<UnixStream> {
     connect_unix(&paths.queue_socket()).or_else(|_| {
         // Distinguishes a mosd that has exited in the meantime.
         mosd.ask(&ToMosd::Lasts)?;
-        let why = "this node's mosd is an earlier version without a queue: restart mosd";
+        let how = paths.how_to_upgrade();
+        let why = format!("this node's mosd is an earlier version without a queue: {how}");
         Err(io::Error::new(io::ErrorKind::Unsupported, why))
     })
 }

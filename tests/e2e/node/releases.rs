@@ -83,6 +83,24 @@ fn one_that_is_too_far_away_is_told_both_versions() {
     assert!(read_frame::<FromMosd>(&mut stream, LIMIT).is_err());
 }
 
+#[test]
+fn the_user_of_mos_up_is_told_to_upgrade_with_it() {
+    isolate!();
+    let cluster = Cluster::start(1);
+    let advice = || {
+        let (mut stream, version) = (connect(&cluster), VERSION + 1);
+        write_frame(&mut stream, &ToMosd::Speaks { version }).unwrap();
+        format!("{:?}", read_frame::<FromMosd>(&mut stream, LIMIT).unwrap())
+    };
+    assert!(advice().contains("restart mosd"));
+    std::fs::write(cluster.paths(1).etc().join("up.node"), "").unwrap();
+    let advice = advice();
+    assert!(
+        advice.contains("mos up") && !advice.contains("restart"),
+        "{advice}"
+    );
+}
+
 /// Between nodes a connection is of the release of the program for which it was opened.
 #[test]
 fn a_node_is_asked_by_the_release_before() {

@@ -99,7 +99,7 @@ const processes = {
       missing.length &&
         `No current process list from ${count(missing.length, "node")}. ` +
           `Node ${name(missing[0].home)}: ${missing[0].source.error ?? "not queried yet"}.`,
-      omitted && `Too many processes: ${number(omitted)} are not listed. Use mosps to see them.`,
+      omitted && `Too many processes: ${number(omitted)} are not listed. Use mos ps to see them.`,
     ];
     return { rows: [rows], notes };
   },
@@ -141,7 +141,7 @@ const queue = {
       numeric("Waiting", "waiting"),
       numeric("Recent CPU time", "recent_cpu_seconds", (seconds) => duration(seconds * 1000)),
     ]),
-    new Table("Jobs", "No jobs to show. Submit one with mosrun -q.", [
+    new Table("Jobs", "No jobs to show. Submit one with mos run -q.", [
       ...PROCESS,
       { title: "State", key: "state", format: staleState, badge: { running: "good" } },
       { title: "Reserved node", key: "node" },
@@ -179,7 +179,7 @@ const queue = {
     const error = source.error ?? (source.age_ms === null && "waiting for its manager");
     const notes = [
       error && `The queue is unavailable: ${error}.`,
-      omitted && `Too many jobs: ${number(omitted)} are not listed. Use mosq to see them.`,
+      omitted && `Too many jobs: ${number(omitted)} are not listed. Use mos q to see them.`,
       ...warnings,
     ];
     const ended = finished.map((job) => ({ ...job, node: name(job.node), nodes: [job.node] }));

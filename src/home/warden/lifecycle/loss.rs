@@ -28,7 +28,7 @@ fn remedy(cause: Option<&str>, has_survive: bool, is_worker: bool) -> &'static s
         (Some(super::returns::NO_ROOM), _) => {
             "give this node more memory, or avoid the cause of the return"
         }
-        (Some(OUT_OF_MEMORY), _) => "declare its memory with mosrun -m",
+        (Some(OUT_OF_MEMORY), _) => "declare its memory with -m",
         (Some(cause), _)
             if cause.starts_with(WRITE_FAILED)
                 || cause.starts_with(super::returns::RETURN_FAILS) =>
@@ -36,10 +36,10 @@ fn remedy(cause: Option<&str>, has_survive: bool, is_worker: bool) -> &'static s
             "correct that, and run the program again"
         }
         (_, false) if is_worker => {
-            "use mosrun --survive to resume such processes, or --retry-tasks to repeat their tasks"
+            "use --survive to resume such processes, or --retry-tasks to repeat their tasks"
         }
-        (_, false) => "use mosrun --survive to resume such processes",
-        (_, true) => "see NODE FAILURE in mosrun(1), or take checkpoints with mosrun -A",
+        (_, false) => "use --survive to resume such processes",
+        (_, true) => "see NODE FAILURE in mosrun(1), or take checkpoints with -A",
     }
 }
 

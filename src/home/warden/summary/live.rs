@@ -279,7 +279,7 @@ impl Summary {
             _ if sample.used.demand < BUSY => "it uses little CPU time",
             _ if busy.count() <= self.request.cpus.home as usize => "home has a CPU for it",
             _ if self.request.cpus.remote == 0 => "no other node was available",
-            None => "see mosps -w",
+            None => "see mos ps -w",
             Some(None) => "mos expects no gain from migration",
         }
         .to_owned()

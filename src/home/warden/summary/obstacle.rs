@@ -128,7 +128,8 @@ pub fn choose(facts: &Facts) -> Option<Obstacle> {
     }
     let has_left = facts.remote_time > 0.0;
     if facts.cpus.remote == 0 && !has_left {
-        let (cause, remedy) = ("no other node was available", "run \"mosctl doctor\"");
+        let cause = "no other node was available";
+        let remedy = "run \"mos ctl doctor\" while the cluster is up";
         return excluded_nodes(facts.cpus).or(Some(found(Kind::Nodes, cause, remedy)));
     }
     let capacity = f64::from(facts.cpus.total()) * facts.elapsed;
@@ -172,7 +173,7 @@ pub fn lack_of_memory(shortage: Shortage) -> Obstacle {
     let (cause, remedy) = match shortage {
         Shortage::Home => (
             "processes had to return home, which lacked the memory for them",
-            "give this node more memory, or avoid the cause of the returns (mosps -w)",
+            "give this node more memory, or avoid the cause of the returns (see \"mos ps -w\")",
         ),
         Shortage::KilledAtHome => (
             "this node ran out of memory, and the kernel's OOM killer ended a process",
@@ -237,7 +238,7 @@ fn describe(cause: Cause, facts: &Facts) -> Obstacle {
         Cause::BusyServers => (
             Kind::Contention,
             "the CPUs of the other nodes were busy with other processes",
-            "find their load with mosmon; run the job when they are free, or add nodes",
+            "find their load with \"mos mon\"; run the job when they are free, or add nodes",
         ),
         Cause::BusyHome | Cause::BusyDeputies => (
             Kind::Home,
@@ -287,13 +288,17 @@ fn transfers(what: &str, facts: &Facts) -> Obstacle {
 
 fn unknown() -> Obstacle {
     let cause = "unknown: no measured cause explains most of the unused CPUs";
-    found(Kind::Unknown, cause, "watch the job with \"mosmon --jobs\"")
+    found(
+        Kind::Unknown,
+        cause,
+        "watch the job with \"mos mon --jobs\"",
+    )
 }
 
 fn kept_home(reason: &str) -> Obstacle {
     let remedy = REMEDIES.iter().find(|(words, _)| reason.contains(words));
     let remedy = remedy.map_or(
-        "avoid that, or run the program on another node with mosbatch",
+        "avoid that, or run the program on another node with \"mos batch\"",
         |it| it.1,
     );
     let cause = format!("a busy process stayed at home because {reason}");
