@@ -8,7 +8,7 @@ use super::view::Key;
 use super::{EVERY, draw};
 use crate::sys::terminal::printable;
 use crate::wire::job_view::{self, HostView, JobView, ProcessView};
-use crate::wire::units::{bytes, duration};
+use crate::wire::units::{self, bytes, duration};
 
 /// How long a single listing waits for the first figures.
 const MEASURING_TIMEOUT: Duration = Duration::from_secs(60);
@@ -90,12 +90,13 @@ fn describe(job: &JobView) -> Vec<String> {
     }
     let busy: f64 = job.hosts.iter().map(|it| it.busy_cpus).sum();
     let rate = job.tasks_per_second;
-    let tasks = job
-        .tasks
+    let tasks = units::tasks(job.tasks, job.total_tasks)
         .map(|it| format!(", {it} tasks finished, {rate:.1}/s"));
+    let left = (job.seconds_left).map(|it| format!(", about {} left", units::estimate(it)));
     let title = format!(
-        "{title}, {busy:.1} of {cpus} CPUs busy{}",
-        tasks.unwrap_or_default()
+        "{title}, {busy:.1} of {cpus} CPUs busy{}{}",
+        tasks.unwrap_or_default(),
+        left.unwrap_or_default()
     );
     let host_titles = [
         "HOST",

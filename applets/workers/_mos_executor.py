@@ -145,7 +145,9 @@ class ExecutorAdapter(Adapter):
         if allowed < supervisor.growth.allowed:
             supervisor.grow(self.fill_allowed)
             return [wakeup]
-        timeout = supervisor.finished_tasks.before_wait(supervisor.growth.timeout)
+        timeout = supervisor.progress.before_wait(
+            supervisor.growth.timeout, self.survey, allowed
+        )
         ready = wait(objects, timeout)
         if int in map(type, ready):
             exited = [it for it in self.workers() if it.sentinel in ready]
@@ -158,10 +160,14 @@ class ExecutorAdapter(Adapter):
                 self.replace(process)
             ready = wait([results], BROKER_SECONDS)
         self.finished += results in ready
-        supervisor.finished_tasks.add(results in ready)
+        supervisor.progress.add(results in ready)
         if supervisor.error:
             raise supervisor.error
         return [results if results in ready else wakeup]
+
+    def survey(self) -> tuple[int, int]:
+        total = self.supervisor.progress.count + len(self.pending)
+        return total, total
 
     def replace(self, process: Any) -> None:
         with self.lock():

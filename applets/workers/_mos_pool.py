@@ -7,7 +7,8 @@ this fails its jobs, and abandons its queues and the threads that use them.
 from __future__ import annotations
 
 import functools
-from _thread import RLock
+from _thread import RLock, get_ident
+from _weakref import ref
 from collections import deque
 from contextlib import suppress
 from time import sleep
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
     from types import ModuleType
     from typing import Any
 
+    from _mos_warden import Progress, Work
+
 RECHECK_SECONDS, JOIN_SECONDS, BROKER_SECONDS = 1, 0.05, 0.001
 INTERNALS = {
     "Pool": """_cache _change_notifier _get_sentinels _initializer _inqueue _maxtasksperchild _outqueue
@@ -39,12 +42,51 @@ INTERNALS = {
         task_handler result_handler)""",
     "Pool._wait_for_updates": "(sentinels change_notifier timeout)",
     "ApplyResult": "_error_callback _event _success _value",
-    "IMapIterator": "_cond _items",
+    "IMapIterator": "_cond _items _job",
+    "IMapIterator._set_length": "(self length)",
+    "MapResult": "_cache _number_left",
     "ThreadPool": "_setup_queues",
     "_PoolCache": "",
     "wait": "",
     "worker": "(inqueue outqueue initializer initargs maxtasks)",
 }
+
+# Taking their length runs none of the program's code.
+SIZED = [list, tuple, range, str, bytes, set, frozenset, dict, deque]
+SIZED += [type({}.keys()), type({}.values()), type({}.items())]
+
+
+class Submissions:
+    """Counts the tasks that a Pool has been given. Each job is in the pool's cache before it is counted."""
+
+    def __init__(self, progress: Progress, cache: Any) -> None:
+        self.progress, self.cache = progress, ref(cache)
+        self.singles = self.mapped = self.unanswered = 0
+        # The expected tasks of each imap whose input has not ended, and of each thread's next one.
+        self.streams: dict[int, int | None] = {}
+        self.announced: dict[int, int] = {}
+
+    def on_stream(self, key: int) -> None:
+        size = self.streams[key] = self.announced.get(get_ident())
+        self.on_map(size or 0)
+
+    def on_map(self, tasks: int) -> None:
+        self.mapped += tasks
+        self.wake()
+
+    def wake(self) -> None:
+        if self.progress.on_new_work() and (cache := self.cache()) is not None:
+            cache.notifier.put(None)
+
+    def survey(self) -> Work:
+        finished, singles = self.progress.count, self.singles
+        total = singles + self.mapped
+        if None in list(self.streams.values()):
+            return None, singles
+        # A task that cannot be pickled has no result.
+        if not self.cache() and finished == self.progress.count:
+            self.unanswered = total - finished
+        return total - self.unanswered, singles
 
 
 class Workers(list):  # type: ignore[type-arg]
@@ -116,13 +158,13 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
         self.has_initializer = pool._initializer is not None
         self.recycles = bool(pool._maxtasksperchild)
         self.supervisor = Supervisor(self, pool._processes)
-        get, finished = pool._quick_get, self.supervisor.finished_tasks
-        notifier = pool._change_notifier
-        notifier._mos_finished = finished
+        get, progress = pool._quick_get, self.supervisor.progress
+        notifier, cache = pool._change_notifier, pool._cache
+        notifier._mos_submissions = cache.mos_submissions = Submissions(progress, cache)
 
         def get_and_report() -> object:
             result = get()
-            if finished.add(result is not None):
+            if progress.add(result is not None):
                 notifier.put(None)
             return result
 
@@ -266,6 +308,49 @@ def adapter_of(workers: object) -> Any:
     return getattr(workers, "adapter", None)
 
 
+def count_maps(module: ModuleType) -> None:
+    init_map, set_length = module.MapResult.__init__, module.IMapIterator._set_length
+
+    @functools.wraps(init_map)
+    def init_and_count(self: Any, /, *args: object, **kwargs: object) -> None:
+        init_map(self, *args, **kwargs)
+        if given := getattr(self._cache, "mos_submissions", None):
+            given.on_map(int(self._number_left))
+
+    @functools.wraps(set_length)
+    def count_and_set_length(self: Any, length: int) -> None:
+        if given := getattr(self._cache, "mos_submissions", None):
+            given.mapped += length - (given.streams.get(self._job) or 0)
+            given.streams.pop(self._job, None)
+            given.wake()
+        set_length(self, length)
+
+    def announcing(imap: Callable[..., object]) -> Callable[..., object]:
+        @functools.wraps(imap)
+        def announce_and_imap(self: Any, /, *args: Any, **kwargs: Any) -> object:
+            given = getattr(self._cache, "mos_submissions", None)
+            named = dict(zip(("func", "iterable", "chunksize"), args), **kwargs)
+            items, chunk = named.get("iterable", ()), named.get("chunksize", 1)
+            is_sized = any(type(items) is it for it in SIZED)
+            if not given:
+                return imap(self, *args, **kwargs)
+            if is_sized and type(chunk) is int and chunk > 0:
+                with suppress(OverflowError):  # A range can be longer than any list.
+                    given.announced[get_ident()] = -(-len(items) // chunk)
+            try:
+                return imap(self, *args, **kwargs)
+            finally:
+                given.announced.pop(get_ident(), None)
+
+        return announce_and_imap
+
+    module._PoolCache.mos_submissions = None
+    module.MapResult.__init__ = init_and_count
+    module.IMapIterator._set_length = count_and_set_length
+    module.Pool.imap = announcing(module.Pool.imap)
+    module.Pool.imap_unordered = announcing(module.Pool.imap_unordered)
+
+
 def install(module: ModuleType) -> None:
     require_common(module.__name__.split(".")[0])
     require(module, INTERNALS)
@@ -293,8 +378,9 @@ def install(module: ModuleType) -> None:
     def wait_for_growth(sentinels: Any, notifier: Any, timeout: Any = None) -> None:
         growth = vars(notifier).get("_mos_growth")
         timeout = growth.timeout if growth else timeout
-        if finished := vars(notifier).get("_mos_finished"):
-            timeout = finished.before_wait(timeout)
+        if given := vars(notifier).get("_mos_submissions"):
+            workers = growth.allowed if growth else 1
+            timeout = given.progress.before_wait(timeout, given.survey, workers)
         wait(sentinels, notifier, timeout)
 
     def handle_with_adapter(*args: Any) -> None:
@@ -334,12 +420,19 @@ def install(module: ModuleType) -> None:
             chunksize = -(-len(items) // (4 * self._processes))
         return map_async(self, func, items, mapper, chunksize, *args, **kwargs)
 
-    def add_job(cache: Any, key: object, job: object) -> None:
+    def add_job(cache: Any, key: int, job: object) -> None:
         # In this order, a new job is either refused or seen by the thread that fails the jobs.
         dict.__setitem__(cache, key, job)
         if cache.mos_error:
             raise cache.mos_error
+        if given := cache.mos_submissions:
+            if type(job) is module.ApplyResult:
+                given.singles += 1
+                given.wake()
+            elif isinstance(job, module.IMapIterator):
+                given.on_stream(key)
 
+    count_maps(module)
     module._PoolCache.mos_error, module._PoolCache.__setitem__ = None, add_job
     cls._repopulate_pool_static = staticmethod(start_allowed)
     cls._maintain_pool = staticmethod(maintain_with_adapter)

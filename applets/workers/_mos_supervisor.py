@@ -69,7 +69,7 @@ class Supervisor:
         self.vacancies: deque[Worker] = deque()
         self.error: WorkerLostError | None = None
         self.is_closed = self.is_starting = False
-        self.finished_tasks = warden.FinishedTasks()
+        self.progress = warden.Progress()
         pool.tasks._mos_supervisor = self
 
     def start(self, process: Any, start: Start) -> None:
@@ -99,7 +99,7 @@ class Supervisor:
         pool = self.pool
         self.method = process._start_method or sibling(process, "").get_start_method()
         # A nested pool is part of a task, which a report would make unrepeatable.
-        self.finished_tasks.is_wanted = len(process._identity) == 1
+        self.progress.is_wanted = len(process._identity) == 1
         if hook.repeats_tasks and replaces_workers(pool, self.method):
             self.policy = Policy(pool, self.method)
         if self.policy or self.growth.is_limited() or pool.has_transient_workers:
@@ -375,7 +375,7 @@ class Supervisor:
 
     def finish(self) -> None:
         """Call when the workers have ended. Afterwards the pool has no thread or fd of the hook."""
-        self.finished_tasks.report()
+        self.progress.report()
         self.close()
         self.resume()
         vars(self.pool.tasks).pop("_mos_supervisor", None)

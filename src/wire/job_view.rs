@@ -28,6 +28,9 @@ pub(crate) struct JobView {
     pub available_cpus: u32,
     /// The results that its Python pools have received, if any.
     pub tasks: Option<u64>,
+    /// With those to come, if there are any and the pools know them all.
+    pub total_tasks: Option<u64>,
+    pub seconds_left: Option<f64>,
     pub tasks_per_second: f64,
     /// Empty for the first seconds after a viewer has appeared.
     pub hosts: Vec<HostView>,

@@ -18,3 +18,20 @@ pub(crate) fn duration(seconds: f64) -> String {
         _ => format!("{:.0} h", seconds / 3600.0),
     }
 }
+
+/// A duration that is known only roughly.
+pub(crate) fn estimate(seconds: f64) -> String {
+    match seconds {
+        ..120.0 => format!("{seconds:.0} s"),
+        ..7200.0 => format!("{:.0} min", seconds / 60.0),
+        _ => duration(seconds),
+    }
+}
+
+/// The finished tasks, with their total if that is known.
+pub(crate) fn tasks(finished: Option<u64>, total: Option<u64>) -> Option<String> {
+    match total {
+        Some(total) => Some(format!("{} of {total}", finished.unwrap_or(0))),
+        None => finished.map(|it| it.to_string()),
+    }
+}

@@ -155,6 +155,10 @@ requests! {
     /// Also sent by mosrun.
     "mospool", 1, PLAIN => Announce(what: Announcement = ARG) -> ();
     "mosfinished", 0, PLAIN => TasksFinished(count: u32 = ARG) -> ();
+    /// Changes the number of tasks that the caller's pools were given, or of its pools that do not know theirs.
+    "mosplanned", 0, PLAIN => TasksPlanned(is_fewer: bool = bits(0, 1), is_pools: bool = bits(1, 1), count: u32 = bits(2, 29)) -> ();
+    /// When the caller's pools should have finished those tasks. 0 if that is unknown.
+    "mostimeleft", 0, PLAIN => TimeLeft(seconds: u32 = ARG) -> ();
     /// `EAGAIN` if a pool must not start all of its workers yet.
     "mosadmit", 0, PLAIN => AdmitPool(percent: u32 = bits(0, 8), stalled_seconds: u32 = bits(8, 24)) -> ();
     /// `EOWNERDEAD` if the worker was lost and may be replaced. `Repeated` gives `EALREADY` if the warden

@@ -107,6 +107,8 @@ fn requests_of_the_hook_keep_their_encoding() {
         ("mospool", 7, Announce(Announcement::Child)),
         ("mospool", 99, Announce(Announcement::Unknown)),
         ("mosfinished", 3, TasksFinished(3)),
+        ("mosplanned", 21, TasksPlanned(true, false, 5)),
+        ("mostimeleft", 3, TimeLeft(3)),
         ("mosadmit", 0x1000_00ff, AdmitPool(255, 1 << 20)),
         ("mosworker", 0x7e00_004e, Worker(WorkerOp::Flushes, PID, 63)),
         ("moslost", 9, WasLost(PID)),
@@ -158,6 +160,13 @@ fn the_hook_has_the_constants_of_the_table() {
         format!("OWN_REQUEST = {OWN_REQUEST:#X}\n"),
         format!("NEW_WORKER = {:#X}\n", Report::NEW_WORKER.0),
         path("FINISHED", TasksFinished(0)),
+        path("PLANNED", TasksPlanned(false, false, 0)),
+        shift("PLANNED", TasksPlanned(false, false, 1)),
+        format!(
+            "OPEN_POOLS = {}\n",
+            TasksPlanned(false, true, 0).encode().words[1]
+        ),
+        path("TIME_LEFT", TimeLeft(0)),
         path("LOST", WasLost(PID)),
         path("CHILD_TIME", AddChildTime(false, 0)),
         path("ADMIT", AdmitPool(0, 0)),

@@ -11,3 +11,16 @@ fn mosmon_shows_a_running_job() {
 fn the_tasks_of_an_open_pool_are_all_counted() {
     with_monitor("cd $MOSIX_ROOT; python3 -m tasks || fail tasks");
 }
+
+#[test]
+fn a_pool_that_knows_its_tasks_shows_their_total() {
+    with_monitor("cd $MOSIX_ROOT; python3 -m totals || fail totals");
+}
+
+#[test]
+fn the_time_left_is_no_guess() {
+    let top = env!("CARGO_MANIFEST_DIR");
+    let mut python = std::process::Command::new("python3");
+    python.args(["-B", "tests/data/monitor/forecast.py", "applets/workers"]);
+    assert!(python.current_dir(top).status().unwrap().success());
+}

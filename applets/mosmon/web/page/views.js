@@ -203,7 +203,10 @@ const jobs = {
         format: (share, job) => `${number(share * job.available_cpus)} of ${job.available_cpus}`,
         bar: true,
       },
-      numeric("Finished tasks", "tasks"),
+      numeric("Finished tasks", "tasks", (done, job) =>
+        job.total_tasks ? `${number(done)} of ${number(job.total_tasks)}` : number(done),
+      ),
+      numeric("Time left", "seconds_left", (seconds) => duration(seconds * 1000)),
       numeric("Tasks per second", "rate"),
     ]),
     new Table("Hosts of the jobs", "No figures to show.", [
@@ -231,6 +234,7 @@ const jobs = {
     const totals = all.map((job) => ({
       ...job,
       job: job.pid,
+      tasks: job.tasks ?? (job.total_tasks ? 0 : null),
       busy: job.hosts.length ? sum(job.hosts, (it) => it.busy_cpus) / job.available_cpus : null,
       rate: job.hosts.length && job.tasks ? job.tasks_per_second : null,
     }));

@@ -272,7 +272,19 @@ impl Warden {
             }
             Some(Request::BeginSummary(text)) => self.begin_summary(pid, text),
             Some(Request::TasksFinished(count)) => {
-                self.summarize(|it| it.on_finished_tasks(count));
+                self.summarize(|it| it.on_finished_tasks(pid, count));
+                Response::Error(libc::EEXIST)
+            }
+            Some(Request::TasksPlanned(is_fewer, is_pools, count)) => {
+                let change = i64::from(count) * if is_fewer { -1 } else { 1 };
+                self.summarize(|it| match is_pools {
+                    true => it.plans.add_open_pools(pid, change),
+                    false => it.plans.add_tasks(pid, change),
+                });
+                Response::Error(libc::EEXIST)
+            }
+            Some(Request::TimeLeft(seconds)) => {
+                self.summarize(|it| it.plans.set_time_left(pid, seconds));
                 Response::Error(libc::EEXIST)
             }
             Some(Request::Announce(what)) => self.on_announcement(call, pid, what)?,

@@ -196,6 +196,7 @@ impl Summary {
                     self.next_at = self.next_at.min(self.sampled_at + MIN_INTERVAL);
                 }
                 self.traffic.set_enabled(true);
+                let (total_tasks, seconds_left) = self.outlook();
                 let view = JobView {
                     pid: self.root.0,
                     command: procfs::comm(self.root.0).unwrap_or_default(),
@@ -203,6 +204,8 @@ impl Summary {
                     elapsed_seconds: self.elapsed().as_secs_f64(),
                     available_cpus: self.request.cpus.total(),
                     tasks: self.finished_tasks,
+                    total_tasks,
+                    seconds_left,
                     ..self.live.view.clone()
                 };
                 // The viewer may have gone.

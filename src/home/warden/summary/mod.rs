@@ -18,6 +18,7 @@ mod meters;
 mod obstacle;
 mod output;
 mod overhead;
+mod plans;
 mod protection;
 mod report;
 mod sampling;
@@ -43,6 +44,7 @@ pub use self::memory::Shortage;
 use self::meters::{Meters, ProcessSample};
 use self::obstacle::Facts;
 use self::overhead::OverheadMeter;
+use self::plans::Plans;
 use self::protection::ProtectionTotals;
 use self::sampling::MIN_INTERVAL;
 use self::terminal::Terminal;
@@ -108,6 +110,7 @@ pub struct Summary {
     terminal: Option<Terminal>,
     live: Live,
     finished_tasks: Option<u64>,
+    pub plans: Plans,
 }
 
 impl Summary {
@@ -161,6 +164,7 @@ impl Summary {
             terminal: None,
             live: Live::new(root),
             finished_tasks: None,
+            plans: Plans::default(),
             request,
         };
         summary.open_terminal();
@@ -187,10 +191,18 @@ impl Summary {
         (self.has_output() || self.live.has_viewers()).then_some(self.next_at)
     }
 
-    pub fn on_finished_tasks(&mut self, count: u32) {
+    pub fn on_finished_tasks(&mut self, pid: Pid, count: u32) {
+        self.plans.add_tasks(pid, -i64::from(count));
         *self.finished_tasks.get_or_insert(0) += u64::from(count);
         self.live
             .on_finished_tasks(self.elapsed().as_secs_f64(), count);
+    }
+
+    /// The tasks that the job's pools have been given, and the seconds that they still need.
+    fn outlook(&self) -> (Option<u64>, Option<f64>) {
+        let (remaining, finished) = (self.plans.remaining(), self.finished_tasks.unwrap_or(0));
+        let total = remaining.map(|it| it.tasks.saturating_add(finished));
+        (total, remaining.and_then(|it| it.seconds).map(f64::ceil))
     }
 
     /// Call when no mover is about to trace the first process.

@@ -82,6 +82,10 @@ impl Summary {
             self.unused.by_cause(facts.cpus)
         );
         let is_unjudged = !obstacle::can_judge(&facts, state);
+        let (total_tasks, seconds_left) = match state {
+            State::Running => self.outlook(),
+            _ => (None, None),
+        };
         Report {
             elapsed_seconds: rounded(facts.elapsed),
             cpu_seconds: rounded(facts.home_time + facts.remote_time),
@@ -91,6 +95,8 @@ impl Summary {
             overhead: self.overhead.read(),
             link_test_bytes: link_tests.sent + link_tests.received,
             finished_tasks: self.finished_tasks,
+            total_tasks,
+            seconds_left,
             migrations: self.migrations,
             bytes_sent: traffic.sent,
             bytes_received: traffic.received,

@@ -41,6 +41,10 @@ pub struct Report {
     pub link_test_bytes: u64,
     #[serde(skip)]
     pub finished_tasks: Option<u64>,
+    #[serde(skip)]
+    pub total_tasks: Option<u64>,
+    #[serde(skip)]
+    pub seconds_left: Option<f64>,
 }
 
 #[derive(Serialize)]

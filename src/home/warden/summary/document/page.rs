@@ -3,7 +3,7 @@
 use super::chart::{self, Chart};
 use super::{Document, Host, State, lengths};
 use crate::sys::terminal::printable;
-use crate::wire::units::{bytes, duration};
+use crate::wire::units::{bytes, duration, estimate, tasks};
 
 const STYLE: &str = include_str!("style.css");
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
@@ -95,7 +95,8 @@ fn figures(document: &Document) -> String {
         ("Home received", bytes(it.bytes_received as f64)),
         ("Migrations", it.migrations.to_string()),
     ];
-    all.extend(it.finished_tasks.map(|it| ("Tasks", it.to_string())));
+    all.extend(tasks(it.finished_tasks, it.total_tasks).map(|it| ("Tasks", it)));
+    all.extend(it.seconds_left.map(|it| ("Time left", estimate(it))));
     let protected = |share: f64| ("Protected", format!("{:.0}%", 100.0 * share));
     all.extend(it.recovery.map(|it| protected(it.protected_share)));
     let figure = |(name, value)| format!("<div><dt>{name}</dt><dd>{value}</dd></div>");
