@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::config::{Hosts, Paths, temporary};
+use crate::config::{HostNames, Hosts, Paths, temporary};
 use crate::sys::{procfs, unix};
 use crate::wire::client::Client;
 use crate::wire::control::{
@@ -220,6 +220,8 @@ pub struct Names {
     naming: Naming,
     nodes: Vec<NodeInfo>,
     hosts: Option<Hosts>,
+    /// These take precedence.
+    given: Option<HostNames>,
 }
 
 impl Names {
@@ -230,10 +232,22 @@ impl Names {
             naming,
             nodes,
             hosts,
+            given: None,
+        }
+    }
+
+    /// The names that were given to `mos up`, or else numbers.
+    pub fn familiar(nodes: Vec<NodeInfo>) -> Names {
+        Names {
+            given: Some(HostNames::of(&Paths::from_env())),
+            ..Names::new(Naming::Numbers, nodes)
         }
     }
 
     pub fn name(&self, address: Ipv4Addr) -> String {
+        if let Some(name) = self.given.as_ref().and_then(|it| it.of_address(address)) {
+            return name;
+        }
         let host = || self.hosts.as_ref().and_then(|hosts| hosts.name(address));
         let number = || {
             self.nodes

@@ -1,8 +1,9 @@
 //! The picture: what is where on a screen of a given size. No terminal is needed to know it.
 
-use super::figures::{Bar, Node, count};
+use super::figures::{Bar, Node, count, short_hosts};
 use super::view::{HELP, Numbering, View};
 use super::words;
+use crate::sys::terminal::printable;
 
 /// How a character looks where there are colours. What it means can be seen without them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -106,7 +107,15 @@ pub fn draw(view: &View, nodes: &[Node], columns: usize, rows: usize) -> Picture
         .filter_map(|node| node.number)
         .max()
         .unwrap_or(1);
-    let digits = highest.to_string().len();
+    let hosts = short_hosts(&chosen).filter(|_| view.numbering == Numbering::Automatic);
+    let width = |names: &[&str]| {
+        names
+            .iter()
+            .map(|it| it.chars().count())
+            .fold(1, usize::max)
+    };
+    let hosts = hosts.filter(|it| MARGIN + (width(it) + 1) * it.len() <= columns);
+    let digits = hosts.as_deref().map_or(highest.to_string().len(), width);
     let layout = Layout::of(view.numbering, columns, digits, chosen.len());
     picture.fits = layout.fits;
     if let Some(from) = view.help {
@@ -131,11 +140,11 @@ pub fn draw(view: &View, nodes: &[Node], columns: usize, rows: usize) -> Picture
     axis(&mut picture, top, bars);
     for (index, node) in visible.iter().enumerate() {
         let column = MARGIN + index * layout.width;
+        let host = hosts.as_ref().map(|it| printable(it[first + index]));
+        let text = format!("{:>digits$}", host.unwrap_or_else(|| node.label()));
         if layout.number_rows == 1 {
-            let text = format!("{:>digits$}", node.label());
             picture.put(column, bars + 2, &text, Style::Plain);
         } else {
-            let text = format!("{:>digits$}", node.label());
             for (row, digit) in text.chars().enumerate() {
                 picture.put(column, bars + 2 + row, &digit.to_string(), Style::Plain);
             }
@@ -318,6 +327,7 @@ mod tests {
         Node {
             number: Some(number),
             address: Ipv4Addr::from(0x0a00_0000 + number),
+            host: None,
             alive: true,
             cut: false,
             figures: Some(Figures {

@@ -3,6 +3,7 @@
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 
+use crate::sys::terminal::printable;
 use crate::wire::load::Load;
 use serde::{Serialize, Serializer};
 
@@ -16,6 +17,9 @@ pub struct Node {
     /// It answers, but no connection can be made.
     pub cut: bool,
     pub figures: Option<Figures>,
+    /// The name that was given to `mos up`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
 }
 
 impl Node {
@@ -24,6 +28,16 @@ impl Node {
         self.number
             .map_or_else(|| "-".into(), |number| number.to_string())
     }
+}
+
+/// The host names of all nodes, without their domains, if each has one.
+pub fn short_hosts<'a>(nodes: &[&'a Node]) -> Option<Vec<&'a str>> {
+    let short = |node: &&'a Node| {
+        let host = node.host.as_deref()?;
+        let is_address = host.parse::<Ipv4Addr>().is_ok();
+        host.split('.').next().filter(|_| !is_address)
+    };
+    nodes.iter().map(short).collect()
 }
 
 /// The published RON format has `number: 1`, not `number: Some(1)`.
@@ -139,8 +153,11 @@ pub fn count(nodes: &[Node]) -> String {
 /// All nodes as plain text, for a pipe.
 pub fn table(nodes: &[&Node]) -> String {
     let mut text = String::from(
-        "  NODE ADDRESS          STATE   LOAD  SPEED CPUS FROZEN  MEM-USED MEM-TOTAL SWAP-USED SWAP-TOTAL\n",
+        "  NODE ADDRESS          STATE   LOAD  SPEED CPUS FROZEN  MEM-USED MEM-TOTAL SWAP-USED SWAP-TOTAL",
     );
+    let width = text.len();
+    let has_hosts = nodes.iter().any(|it| it.host.is_some());
+    text += if has_hosts { " HOST\n" } else { "\n" };
     for node in nodes {
         let state = match (node.alive, node.cut) {
             (true, false) => "up",
@@ -148,10 +165,8 @@ pub fn table(nodes: &[&Node]) -> String {
             (false, _) => "down",
         };
         let (number, address) = (node.label(), node.address.to_string());
-        // Writing to a string cannot fail.
-        let _ = match &node.figures {
-            Some(f) => writeln!(
-                text,
+        let row = match &node.figures {
+            Some(f) => format!(
                 "{number:>6} {address:<16} {state:<5} {:>6.2} {:>6} {:>4} {:>6} {:>9} {:>9} {:>9.1} {:>10.1}",
                 f64::from(f.load) / 100.0,
                 f.speed,
@@ -162,7 +177,12 @@ pub fn table(nodes: &[&Node]) -> String {
                 f64::from(f.swap_used) / 1024.0,
                 f64::from(f.swap_total) / 1024.0
             ),
-            None => writeln!(text, "{number:>6} {address:<16} {state}"),
+            None => format!("{number:>6} {address:<16} {state}"),
+        };
+        // Writing to a string cannot fail.
+        let _ = match &node.host {
+            Some(host) => writeln!(text, "{row:width$} {}", printable(host)),
+            None => writeln!(text, "{row}"),
         };
     }
     text
@@ -194,6 +214,7 @@ mod tests {
         let node = |number, figures: Option<Figures>| Node {
             number: Some(number),
             address: Ipv4Addr::new(10, 0, 0, number as u8),
+            host: None,
             alive: figures.is_some(),
             cut: false,
             figures,

@@ -13,7 +13,7 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
-use crate::config::Paths;
+use crate::config::{HostNames, Paths};
 use crate::wire::client::Client;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
@@ -121,12 +121,15 @@ fn show(matches: &ArgMatches) -> io::Result<i32> {
     }
     let mut client = cluster::connect()?;
     if let Some(encoding) = Encoding::selected(matches) {
-        print!("{}", encoding.encode(&nodes(&mut client)?)?);
+        print!(
+            "{}",
+            encoding.encode(&nodes(&mut client, &Paths::from_env())?)?
+        );
         return Ok(0);
     }
     let view = view_of(matches);
     if !has_screen {
-        let all = nodes(&mut client)?;
+        let all = nodes(&mut client, &Paths::from_env())?;
         let mut text = figures::table(&view.chosen(&all));
         if view.count {
             text += &(figures::count(&all) + "\n");
@@ -195,7 +198,7 @@ fn watch(client: &mut Client, mut view: View, mut nodes: Vec<Node>) -> io::Resul
             Next::Draw => {}
         }
         if Instant::now() >= ask_at {
-            match self::nodes(client) {
+            match self::nodes(client, &viewed) {
                 Ok(known) => nodes = known,
                 Err(_) => follow(&mut viewed, client, &mut nodes),
             }
@@ -217,7 +220,7 @@ fn follow(viewed: &mut Paths, client: &mut Client, nodes: &mut [Node]) {
 
 /// As [`nodes`], for the chart, which has no space for addresses.
 fn numbered(client: &mut Client) -> io::Result<Vec<Node>> {
-    let nodes = nodes(client)?;
+    let nodes = nodes(client, &Paths::from_env())?;
     if nodes.iter().any(|node| node.number.is_none()) {
         let file = Paths::from_env().userview();
         let what = format!(
@@ -230,7 +233,8 @@ fn numbered(client: &mut Client) -> io::Result<Vec<Node>> {
 }
 
 /// The nodes that have numbers, sorted by number. If none has one, all nodes, sorted by address.
-fn nodes(client: &mut Client) -> io::Result<Vec<Node>> {
+fn nodes(client: &mut Client, paths: &Paths) -> io::Result<Vec<Node>> {
+    let hosts = HostNames::of(paths);
     let status = cluster::status(client)?;
     let has_numbers = status.nodes.iter().any(|info| info.number.is_some());
     let mut nodes: Vec<Node> = status
@@ -240,6 +244,7 @@ fn nodes(client: &mut Client) -> io::Result<Vec<Node>> {
         .map(|info| Node {
             number: info.number,
             address: info.address,
+            host: hosts.of_address(info.address),
             alive: info.alive,
             cut: info.alive && info.trouble.is_some(),
             figures: info

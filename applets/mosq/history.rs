@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use serde::Serialize;
 
 use super::Target;
-use crate::applets::cluster::{self, Names, Naming};
+use crate::applets::cluster::{self, Names};
 use crate::applets::encoding::Encoding;
 use crate::config::Paths;
 use crate::sys::job::local_time;
@@ -116,7 +116,7 @@ fn write_table(out: &mut impl Write, target: Option<Target>) -> io::Result<()> {
     let status = cluster::connect().and_then(|mut mosd| cluster::status(&mut mosd));
     let mut nodes = status.map(|it| it.nodes).unwrap_or_default();
     nodes.iter_mut().for_each(|node| node.address = node.name);
-    let names = Names::new(Naming::Numbers, nodes);
+    let names = Names::familiar(nodes);
     let (mut users, mut nodes) = (HashMap::new(), HashMap::new());
     let mut titles = io::stdout().is_terminal().then_some(TITLES);
     let number = |value: Option<u64>| value.map_or("-".into(), |it| it.to_string());

@@ -12,7 +12,7 @@ use crate::wire::again::with_mosd;
 use crate::wire::queue::{Action, JobId, Listing, Selection, client};
 use clap::{Arg, ArgAction, Command};
 
-use crate::applets::cluster::{self, Names, Naming};
+use crate::applets::cluster::{self, Names};
 use crate::applets::common::{USAGE, fail, parse, value};
 use crate::applets::encoding::Encoding;
 use show::Format;
@@ -167,12 +167,7 @@ fn list(format: Format, target: Option<Target>, encoding: Option<Encoding>) -> i
     }
     let mut nodes = status.nodes;
     nodes.iter_mut().for_each(|node| node.address = node.name);
-    show::print_table(
-        format,
-        &listing,
-        status.me.name,
-        &Names::new(Naming::Numbers, nodes),
-    );
+    show::print_table(format, &listing, status.me.name, &Names::familiar(nodes));
     Ok(())
 }
 

@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 #[serde(default)]
 pub(crate) struct JobView {
     pub pid: i32,
-    /// Without arguments.
+    /// Its script, or else its command. Without further arguments.
     pub command: String,
     /// The root directory of its home node.
     pub cluster: String,

@@ -38,6 +38,7 @@ for port in 18251 18252; do
     waitfor serves $port api/jobs "\"pid\":$(head -n 1 two.pids)"
 done
 waitfor shows "3 nodes"
+waitfor shows "host3 host2"
 echo "viewers follow"
 
 waitfor serves 18253 metrics "mos_up 0"

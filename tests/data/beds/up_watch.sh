@@ -21,7 +21,15 @@ exits 0 mosctl status 2
 says "^Host: *host2"
 exits 0 mosmon --json
 says 10.88.0.2
+says '"host": *"host2"'
+exits 0 mosmon
+says "^ *2 10.88.0.2 .* host2$"
 exits 0 mosq listall
+# The machine may be too busy for a queued job to start by itself.
+me sh -c 'echo $$ >queued.pid; MOSIX_ROOT=$(cat one.root) exec mosrun -q -L -2 true' &
+waitfor test -s queued.pid
+has_history() { me env MOSIX_ROOT="$(cat one.root)" mosq run "$(cat queued.pid)"; me mosq history | grep " host2 "; }
+waitfor has_history
 me sh -c 'echo $$ >web.pid; exec mosmon --web 18253' >web.out &
 waitfor /usr/bin/python3 -c 'from urllib.request import *
 assert b"10.88.0.2" in build_opener(ProxyHandler({})).open("http://127.0.0.1:18253/metrics").read()'

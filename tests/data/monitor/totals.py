@@ -78,7 +78,17 @@ def report():
     return json.loads(text) if text.endswith("\n") else {}
 
 
-command = ["mosrun", "--workers", "--report", "out.json", sys.executable, "-c", JOB]
+command = [
+    "mosrun",
+    "--workers",
+    "--report",
+    "out.json",
+    sys.executable,
+    "-u",
+    "./job.py",
+    "secret",
+]
+Path("job.py").write_text(JOB)
 with subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0) as job:
     try:
         expect(None, 200)
@@ -86,6 +96,7 @@ with subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0) as job:
         until("a total in the report", lambda: report().get("total_tasks") == 200)
         text = subprocess.check_output(["mosmon", "--jobs"], text=True)
         assert re.search(r"busy, 0 of 200 tasks finished, 0.0/s\n", text), text
+        assert f"Job {job.pid} (job.py): " in text and "secret" not in text, text
         Path("a").touch()
         until("the time left", lambda: view()["seconds_left"])
         expect(4, 200)

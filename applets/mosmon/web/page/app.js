@@ -28,7 +28,10 @@ const neededPaths = () => ["cluster", historyPath(), tablePath()];
 function prepareCluster(cluster) {
   for (const node of cluster.nodes) {
     Object.assign(node, node.resources);
-    node.name = String(node.number ?? node.address);
+    node.id = String(node.number ?? node.address);
+    if (node.host === "localhost") node.host = null;
+    node.name = node.host ?? node.id;
+    node.title = node.host ?? `Node ${node.id}`;
     node.stale = node.age_ms > staleAfterMs(cluster.nodes.length);
     node.cpu = node.resources && node.running / (node.cpus || 1);
     node.memory = node.resources && node.memory_used / (node.memory_total || 1);

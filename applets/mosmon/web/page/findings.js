@@ -24,7 +24,7 @@ function entry(group) {
 
 const note = (text) => element("li", "note", element("strong", "", "Note: "), text);
 
-export function showFindings({ findings, notes, doctor }) {
+export function showFindings({ findings, notes, doctor, nodes }) {
   const problems = findings.length ? count(findings.length, "problem") : "no problems";
   let summary = `Doctor found ${problems} ${duration(doctor.age_ms)} ago`;
   if (doctor.age_ms === null) summary = "Doctor is checking the cluster";
@@ -40,7 +40,11 @@ export function showFindings({ findings, notes, doctor }) {
   if (shown === current) return;
   shown = current;
   // Connection errors begin with the node's address.
-  const general = findings.map((it) => ({ ...it, what: it.what.replace(/^[\d.]+: /, "") }));
+  const general = findings.map((it) => ({
+    ...it,
+    node: nodes.find((node) => node.id === it.node)?.name ?? it.node,
+    what: it.what.replace(/^[\d.]+: /, ""),
+  }));
   const groups = Map.groupBy(general, (it) => [it.node === "here", it.what, it.cure].join());
   byId("findings-list").replaceChildren(...[...groups.values()].map(entry), ...notes.map(note));
 }

@@ -25,7 +25,7 @@ let selected = null;
 const hasFailed = (node) => node.state === "down" || node.state === "unreachable";
 
 function describe(node) {
-  const parts = [`Node ${node.name}`, node.host, node.address, node.state, node.error];
+  const parts = [node.host, `Node ${node.id}`, node.address, node.state, node.error];
   if (node.resources) {
     parts.push(
       `load ${node.load.toFixed(2)}`,
@@ -47,8 +47,8 @@ function showDetail() {
 
 function cellText(node, size) {
   if (size === "small") return "";
-  if (size === "medium") return node.name.split(".").at(-1);
-  const title = `Node ${node.name}${node.state === "up" ? "" : ` · ${node.state}`}`;
+  if (size === "medium") return node.id.split(".").at(-1);
+  const title = `${node.title}${node.state === "up" ? "" : ` · ${node.state}`}`;
   if (!node.resources) return `${title}\n${node.address}\nno load report`;
   const usage = `CPU ${percent(node.cpu)} · mem ${percent(node.memory)}`;
   return `${title}\n${usage}\n${count(node.guests, "guest")}`;
@@ -101,7 +101,7 @@ export function showMap(nodes, metric, selection) {
       const node = members[at];
       nodeOf.set(cell, node);
       cell.className = cellClass(node, node[metric], scale);
-      cell.ariaLabel = `Node ${node.name}, ${node.state}`;
+      cell.ariaLabel = `${node.title}, ${node.state}`;
       cell.ariaPressed = node === selected;
       setText(cell, cellText(node, size));
     });

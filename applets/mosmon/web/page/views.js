@@ -56,7 +56,7 @@ const nodes = {
       {
         title: "Address",
         key: "address",
-        format: (address, { host }) => (host ? `${address} (${host})` : address),
+        format: (address, node) => (node.host && node.number ? `${address} (node ${node.id})` : address),
       },
       numeric("Report age", "age_ms", duration),
     ]),

@@ -11,11 +11,11 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
 
-use super::Summary;
 use super::meters::ProcessSample;
 use super::sampling::{MIN_INTERVAL, reason_to_stay};
 use super::timeline::Activity;
 use super::unused::BUSY;
+use super::{Summary, script};
 use crate::config::Paths;
 use crate::home::warden::migration::Movers;
 use crate::home::warden::tree::{Process, Tree};
@@ -199,7 +199,7 @@ impl Summary {
                 let (total_tasks, seconds_left) = self.outlook();
                 let view = JobView {
                     pid: self.root.0,
-                    command: procfs::comm(self.root.0).unwrap_or_default(),
+                    command: script::name(self.root),
                     cluster: Paths::from_env().root().display().to_string(),
                     elapsed_seconds: self.elapsed().as_secs_f64(),
                     available_cpus: self.request.cpus.total(),

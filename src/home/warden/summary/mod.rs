@@ -22,6 +22,7 @@ mod plans;
 mod protection;
 mod report;
 mod sampling;
+mod script;
 mod terminal;
 mod timeline;
 mod traffic;
