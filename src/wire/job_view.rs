@@ -36,6 +36,23 @@ pub(crate) struct JobView {
     pub hosts: Vec<HostView>,
     pub processes: Vec<ProcessView>,
     pub omitted: usize,
+    /// The length of a step in `lanes`.
+    pub step_seconds: f64,
+    /// The job's timeline so far. Home is first, and the last may combine several hosts.
+    pub lanes: Vec<LaneView>,
+}
+
+/// As in a report, the average numbers of workers in each step.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct LaneView {
+    pub name: String,
+    pub workers: Vec<f32>,
+    pub computing: Vec<f32>,
+    pub waiting_for_cpu: Vec<f32>,
+    pub waiting_for_home: Vec<f32>,
+    /// The steps in which a process was lost.
+    pub losses: Vec<usize>,
 }
 
 /// Averages over the last seconds.

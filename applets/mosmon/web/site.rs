@@ -13,7 +13,7 @@ const CACHE_TIME: Duration = Duration::from_millis(500);
 const SCRIPT: &str = "text/javascript";
 const JSON: &str = "application/json";
 
-const FILES: [(&str, &str, &str); 10] = [
+const FILES: [(&str, &str, &str); 11] = [
     ("/", "text/html", include_str!("page/index.html")),
     ("/style.css", "text/css", include_str!("page/style.css")),
     ("/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
@@ -23,6 +23,7 @@ const FILES: [(&str, &str, &str); 10] = [
     ("/format.js", SCRIPT, include_str!("page/format.js")),
     ("/heatmap.js", SCRIPT, include_str!("page/heatmap.js")),
     ("/table.js", SCRIPT, include_str!("page/table.js")),
+    ("/timeline.js", SCRIPT, include_str!("page/timeline.js")),
     ("/views.js", SCRIPT, include_str!("page/views.js")),
 ];
 

@@ -42,10 +42,20 @@ def is_complete():
     return is_busy and second["memory_bytes"] > 0 and fates == [False, None, None, True]
 
 
+def has_timeline(lanes):
+    """The loop computes on one server, and a process sleeps on the other."""
+    if len(lanes) < 3 or not lanes[0]["workers"]:
+        return False
+    _, second, third = lanes
+    is_busy = max(second["computing"]) > 0 and second["workers"][-1] > 0.9
+    return is_busy and third["workers"][-1] > 0.9 > third["computing"][-1]
+
+
 command = ["mosrun", "--workers", "--no-survive", sys.executable, "-c", JOB]
 with subprocess.Popen(command, stdin=subprocess.PIPE) as job:
     until("a complete view", is_complete)
     assert view()["tasks"] == 312, view()
+    until("a timeline", lambda: has_timeline(view()["lanes"]))
     text = subprocess.check_output(["mosmon", "--jobs"], text=True)
     for pattern in (
         rf"Job {job.pid} \(python.*CPUs busy, 312 tasks finished",
@@ -60,5 +70,12 @@ with subprocess.Popen(command, stdin=subprocess.PIPE) as job:
             browser.call("Page.navigate", url=sys.argv[1] + "#jobs")
             for words in "312", "(home)", "it takes no recovery points":
                 browser.wait_for_text("#tables", words)
+            browser.wait_for_text("main > :first-child", "312 tasks finished")
+            browser.wait("$$('#running .lane .computing').length == 4")
+            assert browser.evaluate("$('#running .idle[d]').getBBox().height") > 0
             browser.screenshot("jobs")
+            browser.resize(360, 740)
+            assert browser.evaluate("document.documentElement.scrollWidth") <= 360
+            job.stdin.close()
+            browser.wait("$('#running').hidden")
 until("the end of the view", lambda: not view()["hosts"])

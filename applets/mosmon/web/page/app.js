@@ -4,6 +4,7 @@ import { showHistory } from "./charts.js";
 import { showFindings } from "./findings.js";
 import { byId, clock, number, setText } from "./format.js";
 import { highlight, onSelect, showMap, tabStop } from "./heatmap.js";
+import { showTimelines } from "./timeline.js";
 import { VIEWS } from "./views.js";
 
 const POLL_MS = 2000;
@@ -23,7 +24,7 @@ const tab = () => (VIEWS.has(location.hash.slice(1)) ? location.hash.slice(1) : 
 const range = () => Number(byId("range").value);
 const historyPath = () => (range() > 600 ? "history/day" : "history/recent");
 const tablePath = () => VIEWS.get(tab()).document ?? "cluster";
-const neededPaths = () => ["cluster", historyPath(), tablePath()];
+const neededPaths = () => ["cluster", "jobs", historyPath(), tablePath()];
 
 function prepareCluster(cluster) {
   for (const node of cluster.nodes) {
@@ -107,6 +108,7 @@ async function load(path) {
   loading.delete(path);
   drawStatus();
   if (path === "cluster") drawCluster();
+  if (path === "jobs") showTimelines(documents.get(path) ?? []);
   if (path === historyPath()) drawHistory();
   if (path === tablePath() || isFirst) drawTables();
 }
@@ -172,6 +174,7 @@ function bindMenu(id, apply) {
 }
 
 load("cluster");
+load("jobs");
 bindMenu("theme", (theme) => (document.documentElement.dataset.theme = theme));
 bindMenu("metric", drawCluster);
 bindMenu("range", () => load(historyPath()));

@@ -1,6 +1,6 @@
 // The overview: cluster totals with their history. All charts share one cursor.
 
-import { byId, bytes, clock, count, duration, element, number, percent } from "./format.js";
+import { byId, bytes, clock, count, duration, element, number, percent, svgElement } from "./format.js";
 
 const ratio = (part, whole) => (whole ? part / whole : null);
 
@@ -29,12 +29,6 @@ const CHARTS = [
 /** Times are in seconds since the epoch. `latest` is shown while there is no cursor. */
 let series = { points: [], latest: null, start: 0, end: 1, step: 1 };
 let cursor = null;
-
-function svgElement(tag, attributes) {
-  const created = document.createElementNS("http://www.w3.org/2000/svg", tag);
-  for (const [name, value] of Object.entries(attributes)) created.setAttribute(name, value);
-  return created;
-}
 
 /** Splits the points at unknown values and missing intervals, which are drawn as gaps. */
 function segments(value) {

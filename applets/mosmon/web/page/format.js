@@ -9,6 +9,12 @@ export function element(tag, className = "", ...children) {
   return created;
 }
 
+export function svgElement(tag, attributes) {
+  const created = document.createElementNS("http://www.w3.org/2000/svg", tag);
+  for (const [name, value] of Object.entries(attributes)) created.setAttribute(name, value);
+  return created;
+}
+
 /** Leaves unchanged text alone, which keeps the user's selection. */
 export function setText(target, text) {
   if (target.textContent !== text) target.textContent = text;

@@ -15,7 +15,7 @@ use super::meters::ProcessSample;
 use super::sampling::{MIN_INTERVAL, reason_to_stay};
 use super::timeline::Activity;
 use super::unused::BUSY;
-use super::{Summary, script};
+use super::{Summary, lanes, script};
 use crate::config::Paths;
 use crate::home::warden::migration::Movers;
 use crate::home::warden::tree::{Process, Tree};
@@ -259,7 +259,11 @@ impl Summary {
         for process in &mut processes {
             process.command = procfs::comm(process.pid).unwrap_or_default();
         }
+        let name = |node| self.labels.of(node).name();
+        let (step_seconds, lanes) = lanes::until(now - LAG, &self.timeline, name);
         self.live.view = JobView {
+            step_seconds,
+            lanes,
             tasks_per_second: self.live.task_rate(now),
             hosts: self.host_views(rates),
             processes,

@@ -12,6 +12,7 @@ mod hook;
 mod idle;
 mod journals;
 mod labels;
+mod lanes;
 mod live;
 mod memory;
 mod meters;
