@@ -1,4 +1,7 @@
-"""In a kernel of `mos jupyter`, updates the default pool size before each cell, and says if there is no cluster."""
+"""In a kernel of `mos jupyter`, updates the default pool size before each cell, and says if there is no cluster.
+
+It also adds the magic command %mos.
+"""
 
 import os
 import sys
@@ -43,18 +46,29 @@ class Kernel:
         self.last_notice = state["notice"]
 
 
+def watch(line: str) -> None:
+    """Show the kernel's tasks and workers here, and keep that up to date. "%mos off" stops the updates."""
+    __import__("_mos_notebook").watch(line.strip())
+
+
 def patch_shell(module: "ModuleType") -> None:
     # Another kernel that a cell starts is not one of ours.
     kernel = Kernel(
         os.environ.pop("MOS_KERNEL"), os.environ.pop("MOS_KERNEL_FAILURE", None)
     )
     init_events = module.ZMQInteractiveShell.init_events
+    init_magics = module.ZMQInteractiveShell.init_magics
 
     def init_and_register(self: "Any") -> None:
         init_events(self)
         self.events.register("pre_run_cell", kernel.before_cell)
 
+    def init_and_add(self: "Any") -> None:
+        init_magics(self)
+        self.register_magic_function(watch, magic_name="mos")
+
     module.ZMQInteractiveShell.init_events = init_and_register
+    module.ZMQInteractiveShell.init_magics = init_and_add
 
 
 PATCHES: "dict[str, Callable[[ModuleType], None]]" = {"ipykernel.zmqshell": patch_shell}

@@ -211,6 +211,7 @@ pub fn export_python_hook() -> io::Result<()> {
         "_mos_kernel.py",
         "_mos_losses.py",
         "_mos_messages.py",
+        "_mos_notebook.py",
         "_mos_pool.py",
         "_mos_process.py",
         "_mos_sizes.py",

@@ -117,6 +117,43 @@ def with_cluster():
         expect(client, POOL, "0 0 0")
 
 
+def with_view():
+    """The output of one cell follows the pool of a later one."""
+    code = """
+import multiprocessing, os, time
+def task(name):
+    while not os.path.exists(name):
+        time.sleep(0.05)
+with multiprocessing.get_context("fork").Pool(2) as pool:
+    pool.map(task, ["/"] * 3 + [os.environ["MOSIX_ROOT"] + "/seen"] * 4, 1)
+"""
+    updates = []
+
+    def collect():
+        deadline = time.monotonic() + TIMEOUT
+        while not any("3 of 7 tasks" in it and "<svg" in it for it in updates):
+            assert time.monotonic() < deadline, updates[-1:]
+            message = client.get_iopub_msg(timeout=TIMEOUT)
+            if message["msg_type"] == "update_display_data":
+                updates.append(message["content"]["data"]["text/html"])
+
+    with kernel("view", ROOT) as (_, client):
+        expect(client, "%mos", "")
+        expect(client, "%mos", "")
+        client.execute(code)
+        collect()
+        open(ROOT + "/seen", "w").close()
+        assert run(client, "%mos twice")[2] == "UsageError"
+        code = """
+%mos off
+import threading
+for it in threading.enumerate():
+    if it.name == "mos-view":
+        it.join()
+"""
+        expect(client, code, "")
+
+
 def with_retries():
     def lose_worker(text):
         if "waiting" in text:
@@ -138,6 +175,7 @@ def without_cluster():
             NOTICE + "mos is not running"
         ), (output, errors)
         expect(client, "print(1)", "1")
+        assert "does not run on a cluster" in run(client, "%mos")[1]
         interrupt_and_restart(manager, client)
         os.symlink(ROOT, root)
         assert run(client, "1")[1].startswith(NOTICE + "restart it")
@@ -149,6 +187,7 @@ if __name__ == "__main__":
         IPYTHONDIR=ROOT + "/ipython",
         MOS_PROGRAMS="",
     )
+    with_view()
     with_retries()
     with_cluster()
     without_cluster()
