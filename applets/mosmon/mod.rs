@@ -13,7 +13,7 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
-use crate::config::Paths;
+use crate::config::{HostNames, Paths};
 use crate::wire::client::Client;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
@@ -121,12 +121,15 @@ fn show(matches: &ArgMatches) -> io::Result<i32> {
     }
     let mut client = cluster::connect()?;
     if let Some(encoding) = Encoding::selected(matches) {
-        print!("{}", encoding.encode(&nodes(&mut client)?)?);
+        print!(
+            "{}",
+            encoding.encode(&nodes(&mut client, &Paths::from_env())?)?
+        );
         return Ok(0);
     }
     let view = view_of(matches);
     if !has_screen {
-        let all = nodes(&mut client)?;
+        let all = nodes(&mut client, &Paths::from_env())?;
         let mut text = figures::table(&view.chosen(&all));
         if view.count {
             text += &(figures::count(&all) + "\n");
@@ -172,7 +175,7 @@ fn view_of(matches: &ArgMatches) -> View {
 fn watch(client: &mut Client, mut view: View, mut nodes: Vec<Node>) -> io::Result<i32> {
     let mut screen = Screen::open()?;
     let mut ask_at = Instant::now() + EVERY;
-    let mut anew = true;
+    let (mut anew, mut viewed) = (true, Paths::from_env());
     loop {
         let (columns, rows) = screen.size()?;
         let picture = draw::draw(&view, &nodes, columns, rows);
@@ -195,9 +198,9 @@ fn watch(client: &mut Client, mut view: View, mut nodes: Vec<Node>) -> io::Resul
             Next::Draw => {}
         }
         if Instant::now() >= ask_at {
-            match self::nodes(client) {
+            match self::nodes(client, &viewed) {
                 Ok(known) => nodes = known,
-                Err(_) => follow(client, &mut nodes),
+                Err(_) => follow(&mut viewed, client, &mut nodes),
             }
             ask_at = Instant::now() + EVERY;
         }
@@ -205,8 +208,11 @@ fn watch(client: &mut Client, mut view: View, mut nodes: Vec<Node>) -> io::Resul
 }
 
 /// mosd has ended: until another one runs, nothing is known of any node.
-fn follow(client: &mut Client, nodes: &mut [Node]) {
-    match cluster::connect() {
+fn follow(viewed: &mut Paths, client: &mut Client, nodes: &mut [Node]) {
+    if let Some(next) = cluster::successor(viewed) {
+        *viewed = next;
+    }
+    match cluster::connect_to(viewed) {
         Ok(fresh) => *client = fresh,
         Err(_) => nodes.iter_mut().for_each(|node| node.alive = false),
     }
@@ -214,7 +220,7 @@ fn follow(client: &mut Client, nodes: &mut [Node]) {
 
 /// As [`nodes`], for the chart, which has no space for addresses.
 fn numbered(client: &mut Client) -> io::Result<Vec<Node>> {
-    let nodes = nodes(client)?;
+    let nodes = nodes(client, &Paths::from_env())?;
     if nodes.iter().any(|node| node.number.is_none()) {
         let file = Paths::from_env().userview();
         let what = format!(
@@ -227,7 +233,8 @@ fn numbered(client: &mut Client) -> io::Result<Vec<Node>> {
 }
 
 /// The nodes that have numbers, sorted by number. If none has one, all nodes, sorted by address.
-fn nodes(client: &mut Client) -> io::Result<Vec<Node>> {
+fn nodes(client: &mut Client, paths: &Paths) -> io::Result<Vec<Node>> {
+    let hosts = HostNames::of(paths);
     let status = cluster::status(client)?;
     let has_numbers = status.nodes.iter().any(|info| info.number.is_some());
     let mut nodes: Vec<Node> = status
@@ -237,6 +244,7 @@ fn nodes(client: &mut Client) -> io::Result<Vec<Node>> {
         .map(|info| Node {
             number: info.number,
             address: info.address,
+            host: hosts.of_address(info.address),
             alive: info.alive,
             cut: info.alive && info.trouble.is_some(),
             figures: info

@@ -12,7 +12,7 @@ use crate::wire::again::with_mosd;
 use crate::wire::queue::{Action, JobId, Listing, Selection, client};
 use clap::{Arg, ArgAction, Command};
 
-use crate::applets::cluster::{self, Names, Naming};
+use crate::applets::cluster::{self, Names};
 use crate::applets::common::{USAGE, fail, parse, value};
 use crate::applets::encoding::Encoding;
 use show::Format;
@@ -88,7 +88,7 @@ pub fn run(args: &[OsString]) -> i32 {
             resolve(target).and_then(|jobs| client::control(&Paths::from_env(), action, jobs))
         }
         Err(why) => {
-            eprintln!("mosq: {why} (see \"mosq --help\")");
+            eprintln!("mosq: {why} (see \"mos q --help\")");
             return USAGE;
         }
     };
@@ -167,12 +167,7 @@ fn list(format: Format, target: Option<Target>, encoding: Option<Encoding>) -> i
     }
     let mut nodes = status.nodes;
     nodes.iter_mut().for_each(|node| node.address = node.name);
-    show::print_table(
-        format,
-        &listing,
-        status.me.name,
-        &Names::new(Naming::Numbers, nodes),
-    );
+    show::print_table(format, &listing, status.me.name, &Names::familiar(nodes));
     Ok(())
 }
 

@@ -77,6 +77,15 @@ impl Paths {
             .then_some(option)
     }
 
+    /// Tells the user how to replace this node's mosd with the installed version.
+    pub(crate) fn how_to_upgrade(&self) -> String {
+        match self.up_option() {
+            _ if self.is_temporary() => "start a new cluster with mos up".into(),
+            Some(option) => format!("run \"mos up{option}\" on node 1"),
+            None => "restart mosd".into(),
+        }
+    }
+
     /// Tells the user how to start this node's mosd.
     pub(crate) fn how_to_start(&self) -> String {
         match self.up_option() {
@@ -117,9 +126,14 @@ impl Paths {
         })
     }
 
+    /// Whether a node is configured or running here.
+    pub(crate) fn has_node(&self) -> bool {
+        self.secret().exists() || self.socket().exists()
+    }
+
     /// The machine's node if it is configured, else the user's own if that is. Once a process has
     /// found a node, it keeps it.
-    pub(super) fn default_node() -> Paths {
+    pub(crate) fn default_node() -> Paths {
         static FOUND: OnceLock<Paths> = OnceLock::new();
         if let Some(paths) = FOUND.get() {
             return paths.clone();

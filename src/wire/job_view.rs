@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 #[serde(default)]
 pub(crate) struct JobView {
     pub pid: i32,
-    /// Without arguments.
+    /// Its script, or else its command. Without further arguments.
     pub command: String,
     /// The root directory of its home node.
     pub cluster: String,
@@ -28,11 +28,31 @@ pub(crate) struct JobView {
     pub available_cpus: u32,
     /// The results that its Python pools have received, if any.
     pub tasks: Option<u64>,
+    /// With those to come, if there are any and the pools know them all.
+    pub total_tasks: Option<u64>,
+    pub seconds_left: Option<f64>,
     pub tasks_per_second: f64,
     /// Empty for the first seconds after a viewer has appeared.
     pub hosts: Vec<HostView>,
     pub processes: Vec<ProcessView>,
     pub omitted: usize,
+    /// The length of a step in `lanes`.
+    pub step_seconds: f64,
+    /// The job's timeline so far. Home is first, and the last may combine several hosts.
+    pub lanes: Vec<LaneView>,
+}
+
+/// As in a report, the average numbers of workers in each step.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct LaneView {
+    pub name: String,
+    pub workers: Vec<f32>,
+    pub computing: Vec<f32>,
+    pub waiting_for_cpu: Vec<f32>,
+    pub waiting_for_home: Vec<f32>,
+    /// The steps in which a process was lost.
+    pub losses: Vec<usize>,
 }
 
 /// Averages over the last seconds.

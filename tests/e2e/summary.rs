@@ -34,6 +34,25 @@ fn the_summary_precedes_the_end_of_the_job() {
 }
 
 #[test]
+fn a_command_that_fails_at_once_gets_no_advice() {
+    let script = r#"
+        cd $MOSIX_ROOT
+        for command in ./misspelled "exit 1" 'kill -SEGV $$' "sleep 1.1; exit 1"; do
+            mosrun --summary --report out.html sh -c "$command" 2>err && fail "$command"
+            # A busy machine may have been too slow.
+            awk '/elapsed:/ { exit $3 >= 5 }' err || continue
+            grep -q elapsed: err && ! grep -q 'obstacle\|remedy' err || fail "$(cat err)"
+            ! grep -q 'id="obstacle"' out.html || fail "the page of $command"
+        done
+        mosrun --summary=json ./misspelled 2>&1 | grep -q '"obstacle":null' || fail JSON
+        mosrun --summary true 2>&1 | grep -q remedy: || fail "a short job"
+        mosrun --report out.json sh -c 'until grep running out.json; do sleep 0.1; done' >first
+        grep -q running first && ! grep -q short-job first || fail "a young job: $(cat first)"
+    "#;
+    playground(2, script);
+}
+
+#[test]
 fn time_and_bytes_are_counted_where_they_were_used() {
     let script = r#"
         mosrun --summary=json ./tour 2>&1 >out | python3 -c '
@@ -46,6 +65,30 @@ assert 8e6 < it["bytes_sent"] < 16e6 and 4e6 < it["bytes_received"] < 4.5e6, it
     "#;
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/workers/tour.c");
     playground(3, &format!("cd $MOSIX_ROOT; gcc -o tour {source}{script}"));
+}
+
+#[test]
+fn a_child_that_has_not_been_waited_for_counts_once() {
+    let script = r#"
+        cd $MOSIX_ROOT
+        cat >job.py <<'END'
+import os, time
+if not (child := os.fork()):
+    while time.process_time() < 0.5:
+        pass
+    os._exit(0)
+os.waitid(os.P_PID, child, os.WEXITED | os.WNOWAIT)
+# The warden looks at the children of a process whenever that has run.
+for _ in range(60):
+    time.sleep(0.05)
+os.wait()
+print(sum(os.times()[:4]))
+END
+        used=$(mosrun --summary $(python) job.py 2>err) || fail "$(cat err)"
+        shown=$(awk '/CPU time:/ { print $4 }' err)
+        awk "BEGIN { exit !($shown > 0.5 && $shown < $used + 0.3) }" || fail "$used s: $(cat err)"
+    "#;
+    playground(1, script);
 }
 
 #[test]

@@ -56,7 +56,7 @@ const nodes = {
       {
         title: "Address",
         key: "address",
-        format: (address, { host }) => (host ? `${address} (${host})` : address),
+        format: (address, node) => (node.host && node.number ? `${address} (node ${node.id})` : address),
       },
       numeric("Report age", "age_ms", duration),
     ]),
@@ -99,7 +99,7 @@ const processes = {
       missing.length &&
         `No current process list from ${count(missing.length, "node")}. ` +
           `Node ${name(missing[0].home)}: ${missing[0].source.error ?? "not queried yet"}.`,
-      omitted && `Too many processes: ${number(omitted)} are not listed. Use mosps to see them.`,
+      omitted && `Too many processes: ${number(omitted)} are not listed. Use mos ps to see them.`,
     ];
     return { rows: [rows], notes };
   },
@@ -141,7 +141,7 @@ const queue = {
       numeric("Waiting", "waiting"),
       numeric("Recent CPU time", "recent_cpu_seconds", (seconds) => duration(seconds * 1000)),
     ]),
-    new Table("Jobs", "No jobs to show. Submit one with mosrun -q.", [
+    new Table("Jobs", "No jobs to show. Submit one with mos run -q.", [
       ...PROCESS,
       { title: "State", key: "state", format: staleState, badge: { running: "good" } },
       { title: "Reserved node", key: "node" },
@@ -179,7 +179,7 @@ const queue = {
     const error = source.error ?? (source.age_ms === null && "waiting for its manager");
     const notes = [
       error && `The queue is unavailable: ${error}.`,
-      omitted && `Too many jobs: ${number(omitted)} are not listed. Use mosq to see them.`,
+      omitted && `Too many jobs: ${number(omitted)} are not listed. Use mos q to see them.`,
       ...warnings,
     ];
     const ended = finished.map((job) => ({ ...job, node: name(job.node), nodes: [job.node] }));
@@ -203,7 +203,10 @@ const jobs = {
         format: (share, job) => `${number(share * job.available_cpus)} of ${job.available_cpus}`,
         bar: true,
       },
-      numeric("Finished tasks", "tasks"),
+      numeric("Finished tasks", "tasks", (done, job) =>
+        job.total_tasks ? `${number(done)} of ${number(job.total_tasks)}` : number(done),
+      ),
+      numeric("Time left", "seconds_left", (seconds) => duration(seconds * 1000)),
       numeric("Tasks per second", "rate"),
     ]),
     new Table("Hosts of the jobs", "No figures to show.", [
@@ -231,6 +234,7 @@ const jobs = {
     const totals = all.map((job) => ({
       ...job,
       job: job.pid,
+      tasks: job.tasks ?? (job.total_tasks ? 0 : null),
       busy: job.hosts.length ? sum(job.hosts, (it) => it.busy_cpus) / job.available_cpus : null,
       rate: job.hosts.length && job.tasks ? job.tasks_per_second : null,
     }));

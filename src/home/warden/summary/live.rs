@@ -11,11 +11,11 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
 
-use super::Summary;
 use super::meters::ProcessSample;
 use super::sampling::{MIN_INTERVAL, reason_to_stay};
 use super::timeline::Activity;
 use super::unused::BUSY;
+use super::{Summary, lanes, script};
 use crate::config::Paths;
 use crate::home::warden::migration::Movers;
 use crate::home::warden::tree::{Process, Tree};
@@ -196,13 +196,16 @@ impl Summary {
                     self.next_at = self.next_at.min(self.sampled_at + MIN_INTERVAL);
                 }
                 self.traffic.set_enabled(true);
+                let (total_tasks, seconds_left) = self.outlook();
                 let view = JobView {
                     pid: self.root.0,
-                    command: procfs::comm(self.root.0).unwrap_or_default(),
+                    command: script::name(self.root),
                     cluster: Paths::from_env().root().display().to_string(),
                     elapsed_seconds: self.elapsed().as_secs_f64(),
                     available_cpus: self.request.cpus.total(),
                     tasks: self.finished_tasks,
+                    total_tasks,
+                    seconds_left,
                     ..self.live.view.clone()
                 };
                 // The viewer may have gone.
@@ -256,7 +259,11 @@ impl Summary {
         for process in &mut processes {
             process.command = procfs::comm(process.pid).unwrap_or_default();
         }
+        let name = |node| self.labels.of(node).name();
+        let (step_seconds, lanes) = lanes::until(now - LAG, &self.timeline, name);
         self.live.view = JobView {
+            step_seconds,
+            lanes,
             tasks_per_second: self.live.task_rate(now),
             hosts: self.host_views(rates),
             processes,
@@ -279,7 +286,7 @@ impl Summary {
             _ if sample.used.demand < BUSY => "it uses little CPU time",
             _ if busy.count() <= self.request.cpus.home as usize => "home has a CPU for it",
             _ if self.request.cpus.remote == 0 => "no other node was available",
-            None => "see mosps -w",
+            None => "see mos ps -w",
             Some(None) => "mos expects no gain from migration",
         }
         .to_owned()

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use super::document::State;
 use super::hook::CONTAINER;
 use super::memory::Shortage;
 use super::protection::ProtectionReport;
@@ -17,6 +18,8 @@ pub const LOCKED: &str = "automatic migration is disabled";
 /// The share of the unused CPU time that the main obstacle must explain.
 const SIGNIFICANT: f64 = 0.35;
 const MIN_SECONDS: f64 = 1.0;
+/// A script can take this long to import its modules and reach a mistake.
+const EARLY_FAILURE_SECONDS: f64 = 5.0;
 
 /// Words in a reason to stay at home, and its remedy.
 const REMEDIES: [(&str, &str); 9] = [
@@ -108,6 +111,16 @@ fn found(kind: Kind, cause: impl Into<String>, remedy: &'static str) -> Obstacle
     }
 }
 
+/// Whether the job has run for long enough to show its obstacle. A lack of memory also explains a failure.
+pub fn can_judge(facts: &Facts, state: State) -> bool {
+    let min_seconds = match state {
+        State::Exited { exit_status: 0 } | State::Ended => 0.0,
+        State::Running => MIN_SECONDS,
+        State::Exited { .. } | State::Killed { .. } => EARLY_FAILURE_SECONDS,
+    };
+    facts.shortage.is_some() || facts.elapsed >= min_seconds
+}
+
 /// `None` if the job has filled the cluster.
 pub fn choose(facts: &Facts) -> Option<Obstacle> {
     if let Some(shortage) = facts.shortage {
@@ -115,7 +128,8 @@ pub fn choose(facts: &Facts) -> Option<Obstacle> {
     }
     let has_left = facts.remote_time > 0.0;
     if facts.cpus.remote == 0 && !has_left {
-        let (cause, remedy) = ("no other node was available", "run \"mosctl doctor\"");
+        let cause = "no other node was available";
+        let remedy = "run \"mos ctl doctor\" while the cluster is up";
         return excluded_nodes(facts.cpus).or(Some(found(Kind::Nodes, cause, remedy)));
     }
     let capacity = f64::from(facts.cpus.total()) * facts.elapsed;
@@ -159,7 +173,7 @@ pub fn lack_of_memory(shortage: Shortage) -> Obstacle {
     let (cause, remedy) = match shortage {
         Shortage::Home => (
             "processes had to return home, which lacked the memory for them",
-            "give this node more memory, or avoid the cause of the returns (mosps -w)",
+            "give this node more memory, or avoid the cause of the returns (see \"mos ps -w\")",
         ),
         Shortage::KilledAtHome => (
             "this node ran out of memory, and the kernel's OOM killer ended a process",
@@ -224,7 +238,7 @@ fn describe(cause: Cause, facts: &Facts) -> Obstacle {
         Cause::BusyServers => (
             Kind::Contention,
             "the CPUs of the other nodes were busy with other processes",
-            "find their load with mosmon; run the job when they are free, or add nodes",
+            "find their load with \"mos mon\"; run the job when they are free, or add nodes",
         ),
         Cause::BusyHome | Cause::BusyDeputies => (
             Kind::Home,
@@ -274,13 +288,17 @@ fn transfers(what: &str, facts: &Facts) -> Obstacle {
 
 fn unknown() -> Obstacle {
     let cause = "unknown: no measured cause explains most of the unused CPUs";
-    found(Kind::Unknown, cause, "watch the job with \"mosmon --jobs\"")
+    found(
+        Kind::Unknown,
+        cause,
+        "watch the job with \"mos mon --jobs\"",
+    )
 }
 
 fn kept_home(reason: &str) -> Obstacle {
     let remedy = REMEDIES.iter().find(|(words, _)| reason.contains(words));
     let remedy = remedy.map_or(
-        "avoid that, or run the program on another node with mosbatch",
+        "avoid that, or run the program on another node with \"mos batch\"",
         |it| it.1,
     );
     let cause = format!("a busy process stayed at home because {reason}");
