@@ -55,6 +55,7 @@ says finished
 run unlimited 2:unlimited 1 0 $burn @2 lift 3.2
 says finished
 says "warning: .*(python3) has passed the CPU time limit of 2 s (ulimit -t), which its allocation has as a soft limit"
+run unlimited 2:unlimited 1 0 prlimit --cpu=100: $burn @2 3.2
 run unlimited 1:2 1 137 $burn @2 3.2
 run 100 2:unlimited 1 152 sh -c "prlimit --cpu=1 true; exec $burn @2 3.2"
 echo "a program may lift a node's soft limit, although home has none"

@@ -35,10 +35,11 @@ impl Warden {
         } else {
             (counted_s, Source::Node)
         };
-        // The process has raised its soft limit, or may have: lifting a limit that home lacks leaves no
+        // The process has set its own soft limit, or may have: lifting a limit that home lacks leaves no
         // trace. The kernel adds a second with each SIGXCPU.
         let own_soft = CpuLimit::of(pid.0).soft;
-        if own_soft == u64::MAX || own_soft > login.soft.max(local_time(pid).as_secs() + 1) {
+        let inherited = login.soft..=login.soft.max(local_time(pid).as_secs() + 1);
+        if own_soft == u64::MAX || !inherited.contains(&own_soft) {
             if own_soft == login.soft && (limit.soft..limit.hard).contains(&used_s) {
                 let message = self.site_limits.on_soft_limit_passed(pid, limit.soft);
                 self.name_limit(pid, message);
