@@ -236,10 +236,10 @@ impl Names {
         }
     }
 
-    /// The names that were given to `mos up`, or else numbers.
+    /// On a terminal, the names that were given to `mos up`. Otherwise numbers, which scripts expect.
     pub fn familiar(nodes: Vec<NodeInfo>) -> Names {
         Names {
-            given: Some(HostNames::of(&Paths::from_env())),
+            given: (io::stdout().is_terminal()).then(|| HostNames::of(&Paths::from_env())),
             ..Names::new(Naming::Numbers, nodes)
         }
     }

@@ -28,7 +28,7 @@ exits 0 mosq listall
 # The machine may be too busy for a queued job to start by itself.
 me sh -c 'echo $$ >queued.pid; MOSIX_ROOT=$(cat one.root) exec mosrun -q -L -2 true' &
 waitfor test -s queued.pid
-has_history() { me env MOSIX_ROOT="$(cat one.root)" mosq run "$(cat queued.pid)"; me mosq history | grep " host2 "; }
+has_history() { me env MOSIX_ROOT="$(cat one.root)" mosq run "$(cat queued.pid)"; me script -qc "mosq history" /dev/null | grep " host2 " && ! me mosq history | grep host2; }
 waitfor has_history
 me sh -c 'echo $$ >web.pid; exec mosmon --web 18253' >web.out &
 waitfor /usr/bin/python3 -c 'from urllib.request import *
