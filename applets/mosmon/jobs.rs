@@ -84,7 +84,12 @@ fn describe(job: &JobView) -> Vec<String> {
         available_cpus: cpus,
         ..
     } = job;
-    let title = format!("Job {pid} ({command}): {}", duration(job.elapsed_seconds));
+    let name = if job.name.is_empty() {
+        command
+    } else {
+        &job.name
+    };
+    let title = format!("Job {pid} ({name}): {}", duration(job.elapsed_seconds));
     if job.hosts.is_empty() {
         return vec![title + ", measuring"];
     }

@@ -13,6 +13,7 @@ import sys
 from contextlib import nullcontext, suppress
 from itertools import compress
 from threading import RLock, current_thread
+from time import monotonic
 
 import _mos_growth as growth
 from _mos_adapter import Adapter, has_green_threads, require, require_common
@@ -33,6 +34,22 @@ FIELDS = """_adjust_process_count _call_queue _initializer _max_workers _pending
     _result_queue"""
 
 
+class Cancelled:
+    """Counts the cancelled futures that an executor has yet to drop, in a hundredth of the time."""
+
+    def __init__(self) -> None:
+        self.count, self.given, self.recount_at = 0, 0, 0.0
+
+    def among(self, pending: dict[int, Any], given: int) -> int:
+        """`given` is the number of finished and pending tasks, which falls as futures are dropped."""
+        dropped, self.given = max(self.given - given, 0), given
+        self.count = max(self.count - dropped, 0)
+        if (begun := monotonic()) >= self.recount_at:
+            self.count = sum(it.future.cancelled() for it in list(pending.values()))
+            self.recount_at = begun + 100 * (monotonic() - begun)
+        return self.count
+
+
 class ExecutorAdapter(Adapter):
     recycles = False
 
@@ -42,6 +59,7 @@ class ExecutorAdapter(Adapter):
         self.state, self.cls, self.adjust = dict(vars(executor)), cls, adjust
         self.tasks, self.results = executor._call_queue, executor._result_queue
         self.processes, self.pending = executor._processes, executor._pending_work_items
+        self.cancelled = Cancelled()
         self.has_initializer = executor._initializer is not None
         self.recycles |= bool(self.state.get("_max_tasks_per_child"))
         # loky forgets its workers as it joins them.
@@ -166,8 +184,8 @@ class ExecutorAdapter(Adapter):
         return [results if results in ready else wakeup]
 
     def survey(self) -> tuple[int, int]:
-        total = self.supervisor.progress.count + len(self.pending)
-        return total, total
+        given = self.supervisor.progress.count + len(self.pending)
+        return given - self.cancelled.among(self.pending, given), given
 
     def replace(self, process: Any) -> None:
         with self.lock():

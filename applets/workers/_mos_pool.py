@@ -75,8 +75,10 @@ class Submissions:
         self.wake()
 
     def wake(self) -> None:
+        """It takes no lock, which a signal could leave held. So short a write is atomic."""
         if self.progress.on_new_work() and (cache := self.cache()) is not None:
-            cache.notifier.put(None)
+            with suppress(OSError):
+                cache.notifier._writer.send(None)
 
     def survey(self) -> Work:
         finished, singles = self.progress.count, self.singles
@@ -315,7 +317,9 @@ def count_maps(module: ModuleType) -> None:
     def init_and_count(self: Any, /, *args: object, **kwargs: object) -> None:
         init_map(self, *args, **kwargs)
         if given := getattr(self._cache, "mos_submissions", None):
-            given.on_map(int(self._number_left))
+            # The chunk size may be any float.
+            with suppress(ValueError, OverflowError):
+                given.on_map(int(self._number_left))
 
     @functools.wraps(set_length)
     def count_and_set_length(self: Any, length: int) -> None:

@@ -20,8 +20,10 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 #[serde(default)]
 pub(crate) struct JobView {
     pub pid: i32,
-    /// Its script, or else its command. Without further arguments.
+    /// Without arguments.
     pub command: String,
+    /// Its script, or else its command. Empty if the viewer is not to learn any argument.
+    pub name: String,
     /// The root directory of its home node.
     pub cluster: String,
     pub elapsed_seconds: f64,

@@ -9,7 +9,7 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use crate::config::{Hosts, Paths};
-use crate::sys::accounts;
+use crate::sys::{accounts, procfs, unix};
 use crate::wire::control::{FromMosd, Nodes, ToMosd};
 use crate::wire::events::Summary;
 use crate::wire::frame::{LIMIT, read_frame, write_frame};
@@ -37,7 +37,7 @@ const DOCTOR_INTERVAL_PER_NODE: Duration = Duration::from_millis(600);
 /// How much sooner the doctor runs after a node has failed or recovered.
 const DOCTOR_SPEEDUP: u32 = 10;
 
-/// Unless `arguments` is set, command arguments never enter the model.
+/// Unless `arguments` is set, no command arguments enter the model but the user's own script names.
 pub fn start(shared: &Shared, arguments: bool) -> io::Result<()> {
     let run = |task: Box<dyn FnOnce(&Shared) + Send>| {
         let shared = shared.clone();
@@ -57,15 +57,20 @@ pub fn start(shared: &Shared, arguments: bool) -> io::Result<()> {
     }
     run(Box::new(move |shared| watch_cluster(shared, &sender)))?;
     run(Box::new(move |shared| watch_queue(shared, arguments)))?;
-    run(Box::new(watch_jobs))?;
+    run(Box::new(move |shared| watch_jobs(shared, arguments)))?;
     run(Box::new(watch_findings))
 }
 
-fn watch_jobs(shared: &Shared) {
+fn watch_jobs(shared: &Shared, arguments: bool) {
     loop {
         let node = shared.paths();
         let mut jobs = Vec::from_iter(job_view::all_jobs().into_iter().flat_map(job_view::fetch));
         jobs.retain(|it| node.root() == Path::new(&it.cluster));
+        // Root can watch every user's job.
+        let is_own = |pid| procfs::status(pid).is_ok_and(|it| it.uid == unix::euid());
+        for job in jobs.iter_mut().filter(|it| !arguments && !is_own(it.pid)) {
+            job.name.clear();
+        }
         shared.lock().jobs = jobs;
         sleep(INTERVAL);
     }

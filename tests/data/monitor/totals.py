@@ -42,6 +42,11 @@ with concurrent.futures.ProcessPoolExecutor(2) as pool:
     input()
     results = pool.map(task, ["e1", "e2", "e", "e", "e"])
     open("e0", "w").close()
+    list(results)
+    input()
+    futures = [pool.submit(task, it) for it in ["f1", "f2"] + ["f"] * 98]
+    assert all(it.cancel() for it in futures[8:])
+    open("f0", "w").close()
 """
 
 
@@ -64,13 +69,13 @@ def finish(gate, tasks):
     job.stdin.write(b"\n")
 
 
-def release_singles(gate, tasks):
+def release_singles(gate, tasks, count=5):
     """Their total counts once a result has followed the report of their submission."""
     until("the submission", Path(gate + "0").exists)
     Path(gate + "1").touch()
     until("a result", lambda: view()["tasks"] == tasks + 1)
     Path(gate + "2").touch()
-    expect(tasks + 2, tasks + 5)
+    expect(tasks + 2, tasks + count)
 
 
 def report():
@@ -114,10 +119,12 @@ with subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0) as job:
         job.stdin.write(b"\n")
         finish("d", 220)
         release_singles("e", 220)
-        Path("e").touch()
+        finish("e", 225)
+        release_singles("f", 225, 8)
+        Path("f").touch()
     except BaseException:
         job.kill()
         raise
 assert job.returncode == 0
 last = report()
-assert (last["finished_tasks"], last["total_tasks"]) == (225, None), last
+assert (last["finished_tasks"], last["total_tasks"]) == (233, None), last

@@ -53,7 +53,7 @@ function progress(job) {
 }
 
 function card(job) {
-  const title = element("h2", "", `${job.command} (job ${job.pid})`);
+  const title = element("h2", "", `${job.name || job.command} (job ${job.pid})`);
   const heading = element("div", "toolbar", title, element("p", "grow", progress(job)));
   const steps = job.lanes[0]?.workers.length;
   if (!steps) return element("div", "card", heading);

@@ -199,7 +199,8 @@ impl Summary {
                 let (total_tasks, seconds_left) = self.outlook();
                 let view = JobView {
                     pid: self.root.0,
-                    command: script::name(self.root),
+                    command: procfs::comm(self.root.0).unwrap_or_default(),
+                    name: script::name(self.root),
                     cluster: Paths::from_env().root().display().to_string(),
                     elapsed_seconds: self.elapsed().as_secs_f64(),
                     available_cpus: self.request.cpus.total(),

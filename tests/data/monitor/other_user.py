@@ -1,0 +1,16 @@
+"""Root's dashboard does not show the script of another user's job."""
+
+import os
+import subprocess
+from pathlib import Path
+
+from client import api, get, until
+
+Path("secret.sh").write_text("read line")
+os.chmod("secret.sh", 0o644)
+user = ["setpriv", "--reuid=4711", "--regid=4711", "--clear-groups"]
+command = [*user, "mosrun", "--workers=1", "sh", "secret.sh"]
+with subprocess.Popen(command, stdin=subprocess.PIPE):
+    until("the job", lambda: any(it["command"] == "sh" for it in api("jobs")))
+    assert "secret" not in get("/api/jobs")
+    assert "(secret.sh)" in subprocess.check_output(["mosmon", "--jobs"], text=True)
