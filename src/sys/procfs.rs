@@ -372,6 +372,17 @@ pub fn comm(pid: i32) -> io::Result<String> {
     Ok(text(pid, "comm")?.trim_end_matches('\n').to_owned())
 }
 
+/// The arguments of a process, each with its final NUL. Empty if the process has ended.
+pub(crate) fn command_line(pid: i32) -> Vec<u8> {
+    bytes(pid, "cmdline").unwrap_or_default()
+}
+
+/// The same as text. Bytes that are not UTF-8 are replaced.
+pub(crate) fn arguments(pid: i32) -> Vec<String> {
+    let line = text(pid, "cmdline").unwrap_or_default();
+    line.split_terminator('\0').map(str::to_owned).collect()
+}
+
 /// Pages that a process has in memory.
 pub fn resident_pages(pid: i32) -> io::Result<u64> {
     resident(pid).map(|(all, _)| all)

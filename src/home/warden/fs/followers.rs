@@ -267,7 +267,7 @@ fn bytes_read(tree: &Tree, writer: Pid) -> Option<(usize, u64)> {
 /// only another instance of the same command counts, as under `xargs -P`. A wrong answer can cost the
 /// protection, but changes no result.
 pub(crate) fn has_other_writers(writer: Pid, fd: Fd) -> bool {
-    let command_line = |pid: Pid| std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let command_line = |pid: Pid| procfs::command_line(pid.0);
     let (Ok(file), Some(parent)) = (tracked::file_of(writer.0, fd.0), lineage(writer).nth(1))
     else {
         return false;
@@ -280,15 +280,15 @@ pub(crate) fn has_other_writers(writer: Pid, fd: Fd) -> bool {
     };
     let is_forked = command_line(parent) == own;
     let mut instances = children_of(parent).take(MAX_INSPECTED).filter(is_instance);
-    !is_forked && instances.any(|it| is_open_except(it, file, libc::O_RDONLY))
+    !is_forked && instances.any(|it| has_open_with_other_mode(it, file, libc::O_RDONLY))
 }
 
 fn is_open_for_reading(pid: Pid, file: FileId) -> bool {
-    is_open_except(pid, file, libc::O_WRONLY)
+    has_open_with_other_mode(pid, file, libc::O_WRONLY)
 }
 
 /// Whether a process has the file open with any other access mode than this one.
-fn is_open_except(Pid(pid): Pid, file: FileId, access_mode: i32) -> bool {
+fn has_open_with_other_mode(Pid(pid): Pid, file: FileId, access_mode: i32) -> bool {
     let has_other_mode = |(flags, _)| flags as i32 & libc::O_ACCMODE != access_mode;
     procfs::descriptors(pid).into_iter().flatten().any(|fd| {
         tracked::file_of(pid, fd).is_ok_and(|it| it == file)

@@ -104,7 +104,7 @@ impl Warden {
         let id = worker.query(self.next_id());
         self.pool_workers.add(pid, parent, id, Instant::now());
         if is_lasting {
-            let command = std::fs::read(format!("/proc/{parent}/cmdline")).unwrap_or_default();
+            let command = procfs::command_line(parent.0);
             (self.mosd).send(&Hint::Pool(CommandId::of(&command)).encode());
         }
         self.mosd

@@ -9,9 +9,7 @@ const SHELLS: [&str; 11] = [
 ];
 
 pub(super) fn arguments(pid: Pid) -> Vec<String> {
-    let bytes = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let text = String::from_utf8_lossy(&bytes);
-    text.split_terminator('\0').map(str::to_owned).collect()
+    procfs::arguments(pid.0)
 }
 
 /// The name of the executable. That of the process may be the name of a script.

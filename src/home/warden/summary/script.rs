@@ -11,9 +11,8 @@ const INTERPRETERS: [&str; 9] = [
 
 /// The file name of the script that `pid` interprets, or else the name of its command.
 pub fn name(pid: Pid) -> String {
-    let bytes = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let line = String::from_utf8_lossy(&bytes);
-    match script(&Vec::from_iter(line.split_terminator('\0'))) {
+    let arguments = procfs::arguments(pid.0);
+    match script(&Vec::from_iter(arguments.iter().map(String::as_str))) {
         Some(name) => name.chars().take(MAX_CHARS).collect(),
         None => procfs::comm(pid.0).unwrap_or_default(),
     }
