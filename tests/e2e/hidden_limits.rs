@@ -45,7 +45,7 @@ import multiprocessing, os
 def write():
     assert os.open("/proc/self/migrate", os.O_WRONLY | os.O_CREAT, 2) == 0
     fd = os.open("out", os.O_WRONLY | os.O_CREAT)
-    for n in range(1000): os.pwrite(fd, b"x", n)
+    for n in reversed(range(1000)): os.pwrite(fd, b"x", n)
 with multiprocessing.get_context("fork").Pool(1) as pool: pool.apply(write)
 END
         on_overlay mosrun --workers -L -h $(python) ../job.py

@@ -111,6 +111,17 @@ fn a_short_burst_is_a_gap_after_which_the_process_is_protected() {
 }
 
 #[test]
+fn a_burst_that_extends_a_file_with_pwrite_needs_no_gap() {
+    let text = r#"
+        start chunks --workers -L -h; until_ok has_lines 500
+        points=$(grep -c 'point of' $MOS_LOG_FILE); [ $points -lt 100 ] || fail "$points points"
+        ! grep -A2 'pwrite64' $MOS_LOG_FILE | grep ': gap$' || fail "it was unprotected"
+        until_ok is_protected; survives
+        "#;
+    with_log(&[], text);
+}
+
+#[test]
 fn a_loss_in_a_gap_is_reported_and_repeats_nothing() {
     let text = r#"
         start transactions --workers -L -h; until_ok has_left; touch calm stop; wait $p; status=$?

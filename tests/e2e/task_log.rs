@@ -63,6 +63,11 @@ fn tasks_may_read_files_create_threads_and_rewrite_much_memory() {
 }
 
 #[test]
+fn a_new_thread_ends_without_a_point() {
+    with_only_required_points("finishes ended_threads -L");
+}
+
+#[test]
 fn threads_repeat_their_requests_in_the_logged_order() {
     with_only_required_points("survives interleaved -L");
 }

@@ -45,6 +45,8 @@ pub struct Appends {
 #[derive(Default)]
 struct History {
     expected_size: Option<u64>,
+    /// The fd of the last write that was examined.
+    fd: Option<Fd>,
     /// Another process has changed its size.
     is_shared: bool,
     has_shared_offset: bool,
@@ -52,7 +54,16 @@ struct History {
     has_other_writers: Option<bool>,
 }
 
-/// The file of a write that is about to be sent.
+/// A write that is about to be sent.
+#[derive(Clone, Copy)]
+pub struct Write {
+    pub fd: Fd,
+    pub len: u64,
+    /// The offset argument of `pwrite`, which leaves the file offset unchanged.
+    pub position: Option<u64>,
+}
+
+/// The file of such a write.
 #[derive(Clone, Copy)]
 pub struct Target {
     fd: Fd,
@@ -61,28 +72,40 @@ pub struct Target {
     offset: u64,
     has_append_flag: bool,
     len: u64,
+    has_position: bool,
     /// When the warden last found no reader.
     unread_at: Option<Instant>,
 }
 
+impl Target {
+    fn end(&self) -> u64 {
+        self.size.saturating_add(self.len)
+    }
+
+    /// Whether the next write to the same fd begins where this one has ended.
+    fn is_continued_at(&self, position: Option<u64>) -> bool {
+        position == self.has_position.then(|| self.end())
+    }
+}
+
 impl Appends {
-    /// Returns `None` unless writing `len` bytes only extends a file, as the process last left it.
+    /// Returns `None` unless the write only extends a file, as the process last left it.
     pub fn examine(
         &mut self,
         current: &mut Current,
-        (fd, len): (Fd, u64),
+        Write { fd, len, position }: Write,
         round_trip: Duration,
     ) -> io::Result<Option<Target>> {
         let interval = CHECK_INTERVAL.max(CHECK_ROUND_TRIPS * round_trip);
         let is_recent = |it: &Target| it.unread_at.is_some_and(|at| at.elapsed() < interval);
         let last = self.last.extract_if(.., |it| it.fd == fd).next();
-        if let Some(last) = last.filter(is_recent) {
-            let size = last.size.saturating_add(last.len);
+        if let Some(last) = last.filter(|it| is_recent(it) && it.is_continued_at(position)) {
+            let size = last.end();
             let expected = Some(size.saturating_add(len));
             self.history.entry(last.id).or_default().expected_size = expected;
             return Ok(Some(Target {
                 size,
-                offset: size,
+                offset: position.map_or(size, |_| last.offset),
                 len,
                 ..last
             }));
@@ -111,6 +134,7 @@ impl Appends {
             offset: offset as u64,
             has_append_flag: flags as i32 & libc::O_APPEND != 0,
             len,
+            has_position: position.is_some(),
             unread_at: None,
         };
         self.last.retain(|it| it.id != target.id);
@@ -121,8 +145,9 @@ impl Appends {
         let start = if target.has_append_flag {
             target.size
         } else {
-            target.offset
+            position.unwrap_or(target.offset)
         };
+        history.fd = Some(fd);
         let expected = history
             .expected_size
             .replace(target.size.max(start.saturating_add(len)));
@@ -225,9 +250,10 @@ impl Appends {
         Ok(current.deputy().write_journal(&table, APPENDS)?.is_ok())
     }
 
-    /// Call for every syscall but a write, which may move an offset or reuse an fd.
-    pub fn on_other_syscall(&mut self, call: &Syscall) {
+    /// Call for every syscall, since it may move an offset or reuse an fd.
+    pub fn on_syscall(&mut self, call: &Syscall) {
         match call.nr {
+            abi::SYS_WRITE | abi::SYS_WRITEV | abi::SYS_PWRITE64 => {}
             abi::SYS_LSEEK if call.args[1..3] == [0, abi::SEEK_CUR] => {}
             // It may be a duplicate.
             abi::SYS_LSEEK | abi::SYS_DUP2 | abi::SYS_DUP3 => self.last.clear(),
@@ -254,6 +280,18 @@ impl Appends {
     pub fn forget_sizes(&mut self) {
         (self.history.values_mut()).for_each(|it| it.expected_size = None);
         self.last.clear();
+    }
+
+    /// The same for one `pwrite`.
+    pub fn forget_size(&mut self, fd: Fd) {
+        let written = self.history.values_mut().filter(|it| it.fd == Some(fd));
+        written.for_each(|it| it.expected_size = None);
+        self.last.retain(|it| it.fd != fd);
+    }
+
+    /// Whether a `pwrite` at this position would continue one that has had no point.
+    pub fn is_continued(&self, fd: Fd, position: u64) -> bool {
+        (self.last.iter()).any(|it| it.fd == fd && it.is_continued_at(Some(position)))
     }
 
     pub fn on_point(&mut self) {

@@ -171,7 +171,7 @@ fn before_mapping(current: &Current, call: &Syscall) -> Need {
 }
 
 /// Whether clearing its tid is all that a recovery must do for a thread that has exited.
-fn is_plain_exit(current: &Current) -> io::Result<bool> {
+pub(super) fn is_plain_exit(current: &Current) -> io::Result<bool> {
     let tid = current.tid().0;
     Ok(current.thread().deputy().base != current.stub()
         && !has_robust_mutex(tid, process::robust_list(tid)?.0, |at| at != 0))

@@ -51,6 +51,13 @@ impl Protection {
         self.gap.is_some()
     }
 
+    /// Whether an effect would follow the last point too closely for the budget of `--workers`.
+    pub(super) fn is_in_burst(&self) -> bool {
+        let since_point = self.schedule.since_point(Instant::now());
+        self.mode() == Mode::Implied
+            && (self.is_in_gap() || since_point < self.account.budget.affordable_interval())
+    }
+
     /// Whether the next point must wait for the reply to this request.
     pub fn has_skipped(&self, sent: &Forwarded) -> bool {
         let id = (self.gap.as_ref()).and_then(|it| it.skipped.get(&sent.call.tid()));
@@ -60,30 +67,30 @@ impl Protection {
     /// Call before the only request of a syscall with an effect. Returns true if it is to have no point.
     pub fn skips_point(&mut self, current: &mut Current, call: &Syscall) -> io::Result<bool> {
         let (now, budget) = (Instant::now(), &self.account.budget);
-        let is_burst = self.schedule.since_point(now) < budget.affordable_interval();
         let (time, reserve) = (budget.usual_time(), budget.burst_reserve());
-        if self.mode() == Mode::Requested
-            || !current.has_point()
-            || !(is_burst || self.is_in_gap())
-            || !is_brief(current, call)?
-        {
+        // After an earlier gap, this may be the first effect of a burst, whose point would soon be useless.
+        let is_in_burst = self.is_in_burst();
+        if !current.has_point() || !(is_in_burst || self.has_had_gap) || !is_brief(current, call)? {
             return Ok(false);
         }
         let is_sync = SYNCS.contains(&table::find(call.nr).map_or("", |row| row.name));
         self.account.begin(current, Priority::Required);
         if (is_sync || !self.is_in_gap())
-            && self.schedule.claim_burst_point(now, time, is_sync)
+            && (!is_in_burst || self.schedule.claim_burst_point(now, time, is_sync))
             && self.account.affords(current, reserve)?
         {
             return Ok(false);
         }
         if !self.is_in_gap() {
             rollback::begin_gap(current)?;
+            self.has_had_gap = true;
             self.account.settle(current);
             log::debug!(target: "mos::recovery", "process {}: gap", current.home_pid());
         }
-        if matches!(call.nr, abi::SYS_WRITE | abi::SYS_WRITEV) {
-            self.appends.forget_sizes();
+        match call.nr {
+            abi::SYS_WRITE | abi::SYS_WRITEV => self.appends.forget_sizes(),
+            abi::SYS_PWRITE64 => self.appends.forget_size(call.fd()),
+            _ => {}
         }
         let gap = self.gap.get_or_insert_default();
         if gap.effects > 0 {

@@ -33,7 +33,7 @@ use std::time::{Duration, Instant};
 
 use self::account::Account;
 pub use self::account::Priority;
-use self::appends::{Appends, Target};
+use self::appends::{Appends, Target, Write};
 use self::budget::Budget;
 pub use self::classify::{Need, needs_undo};
 pub use self::forks::{classify_in_child, prepare_fork};
@@ -75,6 +75,7 @@ pub struct Protection {
     /// The task had a journal when it was last observed.
     is_active: bool,
     gap: Option<Gap>,
+    has_had_gap: bool,
     growth: Growth,
     transfer: Transfer,
     appends: Appends,
@@ -117,6 +118,7 @@ impl Protection {
             log: None,
             is_active: false,
             gap: None,
+            has_had_gap: false,
             growth: Growth::default(),
             transfer: Transfer::default(),
             appends: Appends::default(),
@@ -194,9 +196,7 @@ impl Protection {
         usage: Use,
         mm: &Memory,
     ) -> io::Result<Need> {
-        if !matches!(call.nr, abi::SYS_WRITE | abi::SYS_WRITEV) {
-            self.appends.on_other_syscall(call);
-        }
+        self.appends.on_syscall(call);
         if usage == Use::None
             && let Some(need) = self.classify_for_log(current, call)?
         {
@@ -301,23 +301,46 @@ impl Protection {
             let may_undo = self.appends.may_reopen(call.fd()) && current.is_single_threaded();
             return Ok(may_undo.then_some(Output::Close(call.fd())));
         }
-        let len = matches!(call.nr, abi::SYS_WRITE | abi::SYS_WRITEV)
-            .then(|| syscall::whole_transfer(call.nr, &call.args, &current.memory()));
-        Ok(match (len.flatten(), call.fd()) {
-            (None, _) => None,
-            (Some(len), fd @ Fd(0..)) if current.is_regular_file(fd)? => {
-                let target =
-                    self.appends
-                        .examine(current, (fd, len), self.account.budget.round_trip())?;
+        let Some(write) = self.as_write(current, call) else {
+            return Ok(None);
+        };
+        Ok(match write.fd {
+            fd @ Fd(0..) if current.is_regular_file(fd)? => {
+                let round_trip = self.account.budget.round_trip();
+                let target = self.appends.examine(current, write, round_trip)?;
                 target
                     .filter(|_| !classify::races_with_log(current, call))
                     .map(Output::File)
             }
-            (_, fd @ Fd(1 | 2)) if self.is_users_terminal(current, fd)? => {
+            fd @ Fd(1 | 2)
+                if write.position.is_none() && self.is_users_terminal(current, fd)? =>
+            {
                 Some(Output::Terminal(fd))
             }
             _ => None,
         })
+    }
+
+    /// Processes often share a file through `pwrite`, which would prevent its truncation. That syscall
+    /// therefore counts only in a burst, whose points the budget could not afford.
+    fn as_write(&mut self, current: &Current, call: &Syscall) -> Option<Write> {
+        let (fd, [_, _, len, position, ..]) = (call.fd(), call.args);
+        match call.nr {
+            abi::SYS_WRITE | abi::SYS_WRITEV => Some(Write {
+                fd,
+                len: syscall::whole_transfer(call.nr, &call.args, &current.memory())?,
+                position: None,
+            }),
+            abi::SYS_PWRITE64 if self.is_in_burst() || self.appends.is_continued(fd, position) => {
+                let position = Some(position);
+                Some(Write { fd, len, position })
+            }
+            abi::SYS_PWRITE64 => {
+                self.appends.forget_size(fd);
+                None
+            }
+            _ => None,
+        }
     }
 
     /// Whether `fd` is the controlling terminal on which the job was started. Any other may be a

@@ -97,6 +97,21 @@ def transactions():
     assert os.pread(fd, 9, 0) == b"%9d" % count
 
 
+def chunks():
+    """Extends a file with pwrite, as HDF5 does. A recovery must truncate it, and keep the file offset."""
+    fd = os.open("output", os.O_CREAT | os.O_RDWR)
+    os.write(fd, b"head")
+    os.lseek(fd, 1, os.SEEK_SET)
+    leave()
+    os.mkdir("begun")
+    for line in range(500):
+        assert os.fstat(fd).st_size == 4 + 10 * line
+        os.pwrite(fd, b"%9d\n" % line, 4 + 10 * line)
+    # The script watches `output` instead of `done`, which would need a point.
+    wait_for("stop")
+    assert os.read(fd, 1 << 16) == b"ead" + b"".join(b"%9d\n" % line for line in range(500))
+
+
 def stream():
     ours, theirs = socket.socketpair()
     if os.fork() == 0:

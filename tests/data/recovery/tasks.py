@@ -311,6 +311,30 @@ def threads():
         check_steps(pool, 3)
 
 
+def run_threads():
+    """Ends 20 threads, and then waits for the loss of its node."""
+    results = []
+    for number in range(20):
+        thread = threading.Thread(target=results.append, args=[number])
+        thread.start()
+        thread.join()
+    print(flush=True)
+    wait_until(lambda: os.path.exists("lost"))
+    return results
+
+
+def ended_threads():
+    with remote_pool() as pool:
+        points = count_points()
+        results = pool.apply_async(run_threads)
+        wait_until(lambda: os.path.getsize("out"))
+        assert count_points() < points + 10, count_points() - points
+        node_dies()
+        write("lost", "")
+        assert results.get() == list(range(20))
+        check_steps(pool, 3)
+
+
 def put_from_two_threads(deadline):
     """The thread is first before the deadline, and last in a replay."""
     is_replay, done = time.time() > deadline, []

@@ -7,13 +7,16 @@
 //! A child and a new program start without a log. So does the next host, except after a recovery.
 
 mod busy_pipes;
+mod fds;
 mod home_copy;
 mod input_set;
 mod inputs;
 mod outputs;
 mod recording;
 mod replay;
+mod replaying;
 mod requests;
+mod threads;
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -23,8 +26,7 @@ use self::busy_pipes::BusyPipes;
 use self::inputs::{Digests, HashAllowance, Input, Inputs, Lookup};
 use self::recording::Recording;
 pub use self::recording::is_recorded;
-use self::replay::{Divergence, Expected, Replay};
-use self::requests::{Loggable, Signature};
+use self::replay::{Divergence, Replay};
 use super::Protection;
 use super::classify::{self, Need};
 use crate::guest::host::Syscall;
@@ -34,11 +36,10 @@ use crate::guest::task::{Current, Forwarded, Medium, Task, Thread};
 use crate::image::store::journal::Mode;
 use crate::sys::abi;
 use crate::sys::ids::{Fd, Pid};
-use crate::sys::mem::word32;
 use crate::sys::regs::is_to_repeat;
 use crate::syscall::queue::{self, is_queue_call};
+use crate::syscall::table;
 use crate::syscall::traces::{self, Trace};
-use crate::syscall::{Forward, GuestMemory, fork, table};
 
 #[derive(Default)]
 pub(super) struct TaskLog {
@@ -52,7 +53,7 @@ pub(super) struct TaskLog {
     awaited: HashMap<Pid, (u64, Lookup)>,
     allowance: HashAllowance,
     /// The threads that the last point has, if a recovery can remove all others. A new thread could
-    /// take the place of one that has ended.
+    /// take the place of one of those that has ended.
     old_threads: Option<HashSet<Pid>>,
     /// The fds that only the pool's library uses. Nothing depends on when a worker reads or closes them.
     library_fds: HashSet<Fd>,
@@ -70,12 +71,6 @@ pub(super) struct TaskLog {
     may_have_home_copy: bool,
     recording: Recording,
     replay: Option<Replay>,
-}
-
-/// The logged reply to a request.
-pub struct Reply {
-    pub value: i64,
-    pub output: Vec<u8>,
 }
 
 /// Ends a process whose replay has diverged. Returns the error with which its host is to stop.
@@ -111,12 +106,6 @@ impl TaskLog {
     fn is_loggable(&self, call: &Syscall) -> bool {
         is_queue_call(call.nr, &call.args)
             || [self.candidate, self.output].contains(&Some(call.id()))
-    }
-
-    /// The next request of a replay, if another thread has made it.
-    fn next_of_other_thread(&self, current: &Current) -> Option<&Expected> {
-        let next = self.replay.as_ref()?.requests().next()?;
-        (next.signature.thread != requests::thread_position(current)).then_some(next)
     }
 
     pub fn close(&mut self) {
@@ -242,18 +231,6 @@ impl TaskLog {
             && !current.inbox().has_vfork_exited()
     }
 
-    /// Whether a syscall only creates a thread, or names one that the last point lacks.
-    fn is_for_new_thread(&self, current: &Current, call: &Syscall) -> bool {
-        let Some(old_threads) = &self.old_threads else {
-            return false;
-        };
-        match call.nr {
-            abi::SYS_CLONE | abi::SYS_CLONE3 => fork::parse(call.nr, &call.args, &current.memory())
-                .is_ok_and(|it| it.flags & fork::CLONE_THREAD != 0),
-            _ => inputs::sets_name(call) && !old_threads.contains(&call.tid()),
-        }
-    }
-
     /// Whether a replay has an input that the process did not have before its next logged result.
     fn is_new_to_replay(&self, digests: &Digests) -> bool {
         let allowed = self.replay.as_ref().and_then(Replay::allowed_inputs);
@@ -319,7 +296,7 @@ impl Protection {
             // It may block, and a point waits for the requests that the undo list reverses.
             return Ok(Some(Need::Log));
         }
-        if current.has_point() && log.is_for_new_thread(current, call) {
+        if current.has_point() && log.is_for_new_thread(current, call)? {
             return Ok(Some(Need::Nothing));
         }
         if !log.is_in_use() {
@@ -337,27 +314,6 @@ impl Protection {
         Ok(is_undone.then_some(Need::Nothing))
     }
 
-    /// Call before the point of a request that the log has not taken.
-    pub fn before_required_point(
-        &mut self,
-        current: &mut Current,
-        call: &Syscall,
-    ) -> io::Result<()> {
-        let fd = call.fd();
-        if self.mode() == Mode::Implied
-            && is_transfer(call)
-            && requests::fds_of(&current.memory(), call).is_some()
-            && !current.is_regular_file(fd)?
-            && is_pipe(current, fd)
-        {
-            let log = &mut self.task_log;
-            log.busy_pipes
-                .on_point(fd, self.account.budget.borrowed_time());
-            log.expects_entries |= log.busy_pipes.has(fd);
-        }
-        Ok(())
-    }
-
     /// Call when a syscall has passed the gate, after any point that `need` asks for.
     pub fn after_gate(
         &mut self,
@@ -371,7 +327,7 @@ impl Protection {
             .awaited
             .remove(&call.tid())
             .is_some_and(|(id, _)| id != call.id());
-        if call.nr == abi::SYS_EXIT {
+        if call.nr == abi::SYS_EXIT && !log.is_new_thread(call) {
             log.old_threads = None;
         }
         if !log.is_open && log.replay.is_none() {
@@ -457,46 +413,6 @@ impl Protection {
         }
     }
 
-    fn track_fds(&mut self, current: &mut Current, call: &Syscall, result: i64) -> io::Result<()> {
-        let (is_undone, log) = (
-            current.has_journal() && !self.logs(current, call),
-            &mut self.task_log,
-        );
-        let created = match call.nr {
-            abi::SYS_WAIT4 | abi::SYS_WAITID => {
-                self.account.activity.on_wait_for_child();
-                return Ok(());
-            }
-            _ if !log.expects_entries => return Ok(()),
-            abi::SYS_CLOSE => {
-                for fds in [&mut log.pipes, &mut log.library_fds, &mut log.new_fds] {
-                    fds.remove(&call.fd());
-                }
-                // The file cache may use that fd now.
-                return match log.candidate == Some(call.id()) && current.may_batch_opens() {
-                    true => rollback::after_open(current, call.fd()),
-                    false => Ok(()),
-                };
-            }
-            abi::SYS_PIPE | abi::SYS_PIPE2 => {
-                let ends = current
-                    .memory()
-                    .read_vec(call.args[0], 8)
-                    .unwrap_or_default();
-                let ends = Vec::from_iter(ends.chunks(4).map(|it| Fd(word32(it, 0) as i32)));
-                log.pipes.extend(&ends);
-                ends
-            }
-            nr if classify::creates_private_fds(nr) => vec![Fd(result as i32)],
-            _ => return Ok(()),
-        };
-        for fd in created.into_iter().filter(|_| is_undone) {
-            log.new_fds.insert(fd);
-            rollback::after_open(current, fd)?;
-        }
-        Ok(())
-    }
-
     pub fn has_open_task_log(&self, task: &Task) -> bool {
         self.task_log.is_in_use() && task.has_point()
     }
@@ -504,77 +420,5 @@ impl Protection {
     /// Whether the undo list has fds that the next host would take for files.
     pub fn has_new_private_fds(&self) -> bool {
         !self.task_log.new_fds.is_empty()
-    }
-
-    /// Whether a syscall that would end a replay must wait for the request of another thread. Threads
-    /// need not be scheduled as they were.
-    pub fn is_effect_early(&self, current: &Current, call: &Syscall, need: &Need) -> bool {
-        let log = &self.task_log;
-        log.next_of_other_thread(current).is_some()
-            && !log.is_loggable(call)
-            && (has_effect(call, need) || matches!(need, Need::Point(_)))
-    }
-
-    /// The same for a request.
-    pub fn is_request_early(&self, current: &Current, call: &Syscall, forward: &Forward) -> bool {
-        self.task_log
-            .next_of_other_thread(current)
-            .is_some_and(|next| {
-                let digest = Signature::of(current, call, forward).digest;
-                !Loggable::of(&current.memory(), call, forward)
-                    .is_some_and(|it| next.matches(it.kind, digest))
-            })
-    }
-
-    /// Answers a request with an effect during a replay.
-    pub fn replay(
-        &mut self,
-        current: &mut Current,
-        call: &Syscall,
-        forward: &Forward,
-    ) -> io::Result<Reply> {
-        let request = Loggable::of(&current.memory(), call, forward);
-        let expected = (request.zip(self.task_log.replay.as_mut()))
-            .ok_or(Divergence::Behaviour)
-            .and_then(|(request, replay)| {
-                replay.answer(request.kind, Signature::of(current, call, forward).digest)
-            })
-            .map_err(|why| give_up(current, why))?;
-        if let Some(fd) = expected.closed_fd() {
-            current.close_at_home(fd)?;
-        }
-        Ok(Reply {
-            value: expected.value,
-            output: expected.output,
-        })
-    }
-
-    /// Call after the program has got a result. Returns true if that has ended the replay.
-    pub fn finish_replay(&mut self, task: &mut Task) -> bool {
-        let finished = (self.task_log.replay).take_if(|it| it.requests().next().is_none());
-        if finished.is_some() {
-            log::debug!(target: "mos::recovery", "process {}: end of the replay", task.home_pid());
-            self.task_log.recording.on_reply(0);
-            task.end_replay();
-        }
-        finished.is_some()
-    }
-
-    /// Call at the deadline of a replay.
-    pub fn check_replay(&mut self, task: &mut Task) -> io::Result<()> {
-        match (self
-            .task_log
-            .replay
-            .as_mut()
-            .filter(|it| it.deadline() <= Instant::now()))
-        .map(|it| it.check_duration(task))
-        {
-            Some(Err(why)) => Err(rollback::abandon_blocked_replay(task, &why.to_string())),
-            _ => Ok(()),
-        }
-    }
-
-    pub(super) fn replay_deadline(&self) -> Option<Instant> {
-        self.task_log.replay.as_ref().map(Replay::deadline)
     }
 }

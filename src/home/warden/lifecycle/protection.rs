@@ -10,6 +10,7 @@ use crate::home::warden::Warden;
 use crate::home::warden::memory::Journals;
 use crate::home::warden::outage::tell_user;
 use crate::home::warden::placement::Renewal;
+use crate::home::warden::site_limits::local_time;
 use crate::home::warden::tree::Request;
 use crate::image::store::journal;
 use crate::sys::btrfs::Volume;
@@ -36,7 +37,8 @@ impl Warden {
             }
             RecoversForks => true.pack(),
             TakeBudget(cost, leaves_reserve) => {
-                let now = Instant::now();
+                let (now, root) = (Instant::now(), self.tree.job().root);
+                self.point_budget.add_startup_time(|| local_time(root));
                 self.point_budget.lend(now, cost, leaves_reserve).pack()
             }
             ShareLinkSpeed(speed) => match self.tree.get(pid).and_then(|it| it.node()) {

@@ -18,6 +18,7 @@ const CPU_SHARE: f64 = 0.1;
 /// A job that waits, or computes at home, gains this share of its elapsed time, up to a limit.
 const ELAPSED_SHARE: f64 = 0.02;
 const MAX_FROM_ELAPSED: f64 = 0.5;
+const MAX_FROM_STARTUP: f64 = 0.5;
 /// The share of the link's time.
 const MIN_LINK_SHARE: f64 = 0.05;
 const MAX_LINK_SHARE: f64 = 0.33;
@@ -49,6 +50,7 @@ pub struct PointBudget {
     /// Seconds of remote CPU time, and what they have added to the credit.
     cpu: f64,
     earned: f64,
+    has_startup_time: bool,
     /// The last result of [`PointBudget::cpu_delay`], and the counters from which it came.
     delay: Duration,
     counters: (u64, u64),
@@ -63,6 +65,7 @@ impl PointBudget {
             since: now,
             cpu: 0.0,
             earned: 0.0,
+            has_startup_time: false,
             delay: Duration::ZERO,
             counters: (0, 0),
             speeds: HashMap::new(),
@@ -71,6 +74,14 @@ impl PointBudget {
 
     pub fn add_remote_time(&mut self, time: Duration) {
         self.cpu += time.as_secs_f64();
+    }
+
+    /// Adds the share of what the job has computed at home before its first loan, such as a script's
+    /// imports. New workers need it, since their first points are their largest.
+    pub fn add_startup_time(&mut self, cpu_time: impl FnOnce() -> Duration) {
+        if !std::mem::replace(&mut self.has_startup_time, true) {
+            self.credit.time += MAX_FROM_STARTUP.min(CPU_SHARE * cpu_time().as_secs_f64());
+        }
     }
 
     /// Takes as much of `wanted` as there is.
@@ -161,6 +172,17 @@ mod tests {
     fn a_young_job_gets_little_however_many_processes_it_has() {
         let cost = total(128, 4);
         assert!(cost.time < 0.2 && cost.link < 0.3, "{cost:?}");
+    }
+
+    #[test]
+    fn a_tenth_of_the_startup_at_home_counts_once() {
+        let start = Instant::now();
+        let mut budget = PointBudget::new(start);
+        for _ in 0..2 {
+            budget.add_startup_time(|| Duration::from_secs(2));
+        }
+        let loan = budget.lend(start, ALL, false);
+        assert!((loan.time - INITIAL.time - 0.2).abs() < 1e-9, "{loan:?}");
     }
 
     #[test]
