@@ -13,6 +13,7 @@ pub(crate) mod open_files;
 pub(crate) mod protocol;
 pub(crate) mod provider;
 pub(crate) mod receiver;
+pub(crate) mod renewals;
 pub(crate) mod service;
 pub(crate) mod snapshot;
 pub(crate) mod software;

@@ -62,6 +62,8 @@ pub(crate) enum Request {
     Forget(Ipv4Addr, Vec<Digest>),
     /// Whichever version is in memory under this name. The reply is `Found` or `Missing`.
     Get(HomeFile),
+    /// The user's table of [`renewals`](super::renewals). The reply is `Found` or `Missing`.
+    Renewals,
 }
 
 /// Append variants only.

@@ -217,6 +217,11 @@ fn a_manifest_in_use_is_renewed_ahead_and_shows_changes() {
 }
 
 #[test]
+fn the_hosts_of_a_node_share_their_renewals() {
+    compare("renewed_together");
+}
+
+#[test]
 fn a_process_outlives_the_service() {
     compare("killed");
 }

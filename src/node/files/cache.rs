@@ -11,6 +11,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::cache::content::{Digest, Kind};
+use crate::cache::renewals;
 use crate::cache::service::SERVICE;
 use crate::config::Paths;
 use crate::node::clients::{ClientId, Clients, Message};
@@ -29,6 +30,7 @@ const POPULAR: usize = 3;
 /// Hosts that start this close together probably run one program, so their first miss suffices.
 const SIBLING_WINDOW: Duration = Duration::from_secs(1);
 const MAX_MISSES: usize = 1024;
+const MAX_RENEWAL_TABLES: usize = 16;
 const MAX_THREADS_PER_USER: usize = 512;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A host does not serve its other connections while it waits for a reply.
@@ -203,6 +205,8 @@ pub(super) struct State {
     pub store: Store,
     pub claims: Claims,
     pub directory: Directory,
+    /// By uid.
+    renewal_tables: HashMap<u32, Arc<File>>,
     /// The node's total memory in bytes.
     memory: u64,
     /// What would have been available without the cache, when that was last measured.
@@ -210,6 +214,18 @@ pub(super) struct State {
 }
 
 impl State {
+    pub(super) fn renewal_table(&mut self, uid: u32) -> Option<Arc<File>> {
+        if !self.renewal_tables.contains_key(&uid) {
+            // Hosts keep the tables that they have.
+            if self.renewal_tables.len() == MAX_RENEWAL_TABLES {
+                self.renewal_tables.clear();
+            }
+            let table = renewals::new_table().ok()?;
+            self.renewal_tables.insert(uid, Arc::new(table));
+        }
+        self.renewal_tables.get(&uid).cloned()
+    }
+
     /// Returns the available memory.
     fn measure(&mut self) -> u64 {
         let available = room::available().unwrap_or(self.memory).min(self.memory);

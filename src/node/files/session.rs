@@ -108,6 +108,7 @@ impl<'a> Session<'a> {
                 content,
                 is_downloaded,
             } => self.insert(content, attached?, is_downloaded)?,
+            Request::Renewals => return Ok(vec![found(shared.state().renewal_table(uid))]),
             Request::Identify(inode) => return Ok(vec![self.identify(inode)]),
             Request::Route(node, digests) => {
                 let route = |it| shared.state().directory.route((uid, it), node);

@@ -258,6 +258,33 @@ def locked():
     in_turns([lambda: None, lambda: print(is_free(), flush=True)], look)
 
 
+def renewed_together():
+    """Two children use each other's renewals, and each still sees a change."""
+    install()
+    name = "lib/value"
+    write_marked(name)
+    mark_as_read("lib")
+    ready, tell = os.pipe()
+
+    def work():
+        old = [read(name) for _ in range(3)][-1]
+        os.write(tell, b"x")
+        while read(name) == old:
+            pass
+        print(read(name))
+
+    pids = [start(work) for _ in range(2)]
+    for _ in pids:
+        os.read(ready, 1)
+    before, updates = logged("another host has renewed"), logged("update with")
+    wait_until(lambda: not NODE or logged("another host has renewed") > before or logged("update with") > updates + 80)
+    print(not NODE or logged("another host has renewed") > before, flush=True)
+    Path("new").write_text("new")
+    os.rename("new", name)
+    for pid in pids:
+        finish(pid)
+
+
 def renewed():
     """The child makes no request, so only its periodic renewals show it a change and a new working directory."""
     os.mkdir("before")

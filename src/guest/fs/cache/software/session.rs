@@ -1,5 +1,6 @@
 //! A connection to the job's `mos-software`, and the manifest that it has sent.
 
+use std::cell::OnceCell;
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::File;
@@ -14,6 +15,7 @@ use std::time::{Duration, Instant};
 use super::super::direct::status_of;
 use super::manifest::{Gap, Manifest};
 use crate::cache::assembly::Part;
+use crate::cache::renewals::{ManifestId, Renewals};
 use crate::cache::software::{
     Entry, EntryKind, OpenedFile, Request, ServiceFd, Update, Welcome, opening_pid,
 };
@@ -46,6 +48,10 @@ pub struct Session {
     round_trip: Duration,
     /// When the renewal was requested whose reply has yet to be read.
     renewal: Option<Instant>,
+    /// The number of changes that have been applied to the manifest.
+    changes: u64,
+    /// Opened at the first expiry, which a short command never sees.
+    shared_renewals: OnceCell<Option<Renewals>>,
     /// The counters of `conn` that the tally has.
     counted: TcpCounters,
 }
@@ -73,6 +79,8 @@ impl Session {
             sent: Instant::now(),
             round_trip: Duration::MAX,
             renewal: None,
+            changes: 0,
+            shared_renewals: OnceCell::new(),
             counted: TcpCounters::default(),
         })
     }
@@ -119,6 +127,18 @@ impl Session {
         self.renewal.is_some()
     }
 
+    /// When another host of this node has last found that the manifest has no further changes.
+    pub fn renewed_by_others(&self, task: &Task) -> Option<Instant> {
+        let renewals = self.shared_renewals.get_or_init(|| {
+            Renewals::connect(ManifestId {
+                home: task.home().node,
+                service_pid: self.welcome.pid,
+                job_inode: self.welcome.probe.1,
+            })
+        });
+        renewals.as_ref()?.latest(self.changes)
+    }
+
     /// Asks for the changes alone. No renewal may be in progress.
     pub fn begin_renewal(&mut self, tid: i32) -> io::Result<()> {
         self.renewal = Some(Instant::now());
@@ -128,15 +148,15 @@ impl Session {
     /// Applies the reply to a renewal in progress, and returns when that was requested.
     pub fn end_renewal(&mut self, task: &Task) -> io::Result<Option<Instant>> {
         let requested = self.renewal.take();
-        if requested.is_some() {
-            self.receive_changes(task)?;
+        if let Some(requested) = requested {
+            self.receive_changes(task, requested)?;
             self.count_traffic();
         }
         Ok(requested)
     }
 
     /// Returns the rest of the update. Fails if the manifest does not apply to the thread.
-    fn receive_changes(&mut self, task: &Task) -> io::Result<Update> {
+    fn receive_changes(&mut self, task: &Task, requested: Instant) -> io::Result<Update> {
         let mut update: Update = receive(task, &self.conn)?;
         log::trace!(
             "update with {} changes, {} packs",
@@ -148,8 +168,12 @@ impl Session {
                 "the process has another view of the files",
             ));
         }
+        self.changes += update.changes.len() as u64;
         for change in update.changes.drain(..) {
             self.manifest.apply(change);
+        }
+        if let Some(Some(renewals)) = self.shared_renewals.get() {
+            renewals.publish(self.changes, requested);
         }
         Ok(update)
     }
@@ -163,7 +187,7 @@ impl Session {
     /// Applies the reply to [`Session::send`], and returns when that arrived.
     pub fn receive_update(&mut self, task: &Task) -> io::Result<Instant> {
         self.end_renewal(task)?;
-        let (update, arrived) = (self.receive_changes(task)?, Instant::now());
+        let (update, arrived) = (self.receive_changes(task, self.sent)?, Instant::now());
         self.round_trip = self.round_trip.min(arrived - self.sent);
         let (control, mut service, mut files) = (task.shared_control(), None, HashMap::new());
         let poll: receiver::Poll = &|fds, timeout| control.wait(fds, timeout);

@@ -104,10 +104,14 @@ impl Validity {
     /// service, and waits for it only if the manifest has expired.
     pub fn extend(&mut self, current: &Current, session: &mut Session) -> io::Result<()> {
         let tid = current.thread().home_tid().0;
+        if !session.is_renewing() {
+            self.adopt_renewal(current, session);
+        }
         if !self.holds(self.version) {
             if let Some(requested) = session.end_renewal(current)? {
                 self.expires = requested + LIFETIME;
             }
+            self.adopt_renewal(current, session);
             if !self.holds(self.version) {
                 session.begin_renewal(tid)?;
                 session.end_renewal(current)?;
@@ -123,6 +127,14 @@ impl Validity {
             session.begin_renewal(tid)?;
         }
         Ok(())
+    }
+
+    fn adopt_renewal(&mut self, current: &Current, session: &Session) {
+        let expires = session.renewed_by_others(current).map(|at| at + LIFETIME);
+        if let Some(expires) = expires.filter(|it| *it > self.expires) {
+            log::trace!("another host has renewed the manifest");
+            self.expires = expires;
+        }
     }
 
     pub fn holds(&self, version: Version) -> bool {
