@@ -36,7 +36,7 @@ use turns::{Guest, Turns, Verdict};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A list costs the wardens time for each process, so a long one is rarer unless a process waits.
-const INTERVAL_PER_PROCESS: Duration = Duration::from_millis(6);
+const INTERVAL_PER_PROCESS: Duration = Duration::from_millis(15);
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
 /// The nodes' reports need this long to show new guests.
 const REPORT_DELAY: Duration = Duration::from_secs(3);

@@ -287,12 +287,13 @@ pub(super) fn cache_key(current: &mut Current, fd: Fd, stat: &FileStat) -> io::R
         );
         batched(abi::SYS_STATX, [fd, path, flags, mask, status])
     };
-    if let [(0, status), (0, boot)] = &current
-        .deputy()
-        .list(&[c"", mount_id::BOOT_MARKER].map(statx))?[..]
-    {
+    // The program learns nothing from this, so cached lookups stay valid.
+    let (deputy, calls) = (current.deputy(), [c"", mount_id::BOOT_MARKER].map(statx));
+    let requests = deputy.requests;
+    if let [(0, status), (0, boot)] = &deputy.list(&calls)?[..] {
         file.changed[1] = mount_id::from_statx(status, boot).unwrap_or(0);
     }
+    deputy.requests = requests;
     Ok(file)
 }
 

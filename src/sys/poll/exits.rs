@@ -33,6 +33,11 @@ impl Exits {
         self.polled.remove(&pid);
     }
 
+    /// Whether a pidfd shows that the process has not exited, so that no other can have its pid.
+    pub(crate) fn shows_alive(&self, pid: Pid) -> bool {
+        self.pidfds.contains_key(&pid) && self.set.ready().is_empty()
+    }
+
     /// Readable after the exit of a process that has a pidfd.
     pub(crate) fn fd(&self) -> Option<RawFd> {
         self.set.fd()

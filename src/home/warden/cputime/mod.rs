@@ -154,6 +154,7 @@ impl CpuTimes {
     fn sample_faults(&mut self, pid: Pid) {
         if let Some(account) = self.ledger.get_mut(pid)
             && let Ok(parent) = procfs::stat(account.parent.0)
+            && parent.child_faults != account.parent_child_faults
             && procfs::stat(pid.0)
                 .is_ok_and(|it| it.start_time == account.start_time && !it.is_over())
         {
@@ -177,6 +178,7 @@ impl Accounting<'_> {
         self.listener.clear_local_threads();
         let filters = self.tree.job().filters;
         while pid > Pid(1)
+            && !(self.times.ledger.get(pid).is_some() && self.times.exits.shows_alive(pid))
             && let Ok(stat) = procfs::stat(pid.0)
             && self.times.ledger.get(pid).map(|account| account.start_time) != Some(stat.start_time)
             && procfs::status(pid.0).is_ok_and(|status| status.filters >= filters)

@@ -260,9 +260,13 @@ impl Warden {
             return;
         };
         let Some(host) = process.host() else { return };
-        let thread = procfs::living(pid.0);
+        let (mut thread, mut stat) = (pid.0, procfs::thread_stat(pid.0));
+        if !stat.as_ref().is_ok_and(|it| !it.exiting) {
+            thread = procfs::living(pid.0);
+            stat = procfs::thread_stat(thread);
+        }
         let tracer = self.movers.foreign_tracer(Pid(thread));
-        let stopped = procfs::stat(thread)
+        let stopped = stat
             .is_ok_and(|stat| stat.state == b'T' || stat.state == b't' && tracer.is_some())
             || Cgroups::of(thread).is_frozen();
         if let Some(message) = process.set_guest_stopped(stopped) {
