@@ -110,15 +110,26 @@ fn a_short_burst_is_a_gap_after_which_the_process_is_protected() {
     with_log(&[], text);
 }
 
+/// The fault refuses the point that would follow the series.
 #[test]
-fn a_burst_that_extends_a_file_with_pwrite_needs_no_gap() {
+fn a_series_of_pwrite_calls_is_undone() {
     let text = r#"
         start chunks --workers -L -h; until_ok has_lines 500
-        points=$(grep -c 'point of' $MOS_LOG_FILE); [ $points -lt 100 ] || fail "$points points"
-        ! grep -A2 'pwrite64' $MOS_LOG_FILE | grep ': gap$' || fail "it was unprotected"
-        until_ok is_protected; survives
+        ! grep ': gap$' $MOS_LOG_FILE || fail "it was unprotected"
+        points=$(grep -c 'point of .*Ok' $MOS_LOG_FILE); [ $points -lt 100 ] || fail "$points points"
+        survives
         "#;
-    with_log(&[], text);
+    with_log(&[("MOS_FAULT", "recovery.omissible")], text);
+}
+
+#[test]
+fn undoing_pwrite_leaves_a_shared_offset_alone() {
+    let text = r#"
+        exec 3>shared; start inherited_chunks --workers -L -h; ln shared output; until_ok has_lines 500
+        printf AAAA >&3; survives; printf BBBB >&3
+        [ $(head -c8 output) = AAAABBBB ] && has_lines 500 || fail "$(head -1 output)"
+        "#;
+    with_log(&[("MOS_FAULT", "recovery.omissible")], text);
 }
 
 #[test]

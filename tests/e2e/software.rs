@@ -219,6 +219,7 @@ fn a_manifest_in_use_is_renewed_ahead_and_shows_changes() {
 #[test]
 fn the_hosts_of_a_node_share_their_renewals() {
     compare("renewed_together");
+    compare("directory_of_sibling");
 }
 
 #[test]

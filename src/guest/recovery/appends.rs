@@ -22,6 +22,7 @@ use crate::sys::mem::word64;
 use crate::wire::warden;
 
 const MAX_FILES: usize = 64;
+const MIN_SERIES: u32 = 4;
 /// A longer path may have been cut off.
 const MAX_PATH: usize = 255;
 /// The offset of `f_blocks` in `struct statfs`.
@@ -40,6 +41,16 @@ pub struct Appends {
     exclusive: Vec<Fd>,
     /// The last write to each of those files.
     last: Vec<Target>,
+    series: Option<Series>,
+    has_undoable_pwrite: bool,
+}
+
+/// The latest calls of `pwrite`, each of which has begun where the previous one ended.
+#[derive(Clone, Copy)]
+struct Series {
+    fd: Fd,
+    end: u64,
+    count: u32,
 }
 
 #[derive(Default)]
@@ -208,6 +219,7 @@ impl Appends {
         if target.unread_at.is_none() && current.deputy().call_warden(request)? == Ok(true) {
             return Ok(false);
         }
+        self.has_undoable_pwrite |= target.has_position;
         let unread_at = target.unread_at.or(Some(Instant::now()));
         self.last.push(Target {
             unread_at,
@@ -234,6 +246,11 @@ impl Appends {
             if !self.save_table(current)? {
                 return Ok(false);
             }
+        }
+        // Another process may move a shared offset, and `pwrite` does not. An unshared one is needed to
+        // open the file again.
+        if target.has_position && !current.fds().get(fd).is_exclusive {
+            return Ok(true);
         }
         rollback::restore_offset(current, target.fd, target.offset)
     }
@@ -282,19 +299,29 @@ impl Appends {
         self.last.clear();
     }
 
-    /// The same for one `pwrite`.
+    /// Call for a `pwrite` that is not examined, for the same reason.
     pub fn forget_size(&mut self, fd: Fd) {
         let written = self.history.values_mut().filter(|it| it.fd == Some(fd));
         written.for_each(|it| it.expected_size = None);
         self.last.retain(|it| it.fd != fd);
     }
 
-    /// Whether a `pwrite` at this position would continue one that has had no point.
-    pub fn is_continued(&self, fd: Fd, position: u64) -> bool {
-        (self.last.iter()).any(|it| it.fd == fd && it.is_continued_at(Some(position)))
+    /// Whether a `pwrite` has had no point.
+    pub fn has_undoable_pwrite(&self) -> bool {
+        self.has_undoable_pwrite
+    }
+
+    /// Counts a `pwrite`. Returns whether it belongs to a long series without holes.
+    pub fn count_pwrite(&mut self, fd: Fd, position: u64, len: u64) -> bool {
+        let earlier = self.series.filter(|it| (it.fd, it.end) == (fd, position));
+        let count = earlier.map_or(1, |it| it.count.saturating_add(1));
+        let end = position.saturating_add(len);
+        self.series = Some(Series { fd, end, count });
+        count >= MIN_SERIES
     }
 
     pub fn on_point(&mut self) {
         (self.since_point, self.exclusive, self.last) = Default::default();
+        self.has_undoable_pwrite = false;
     }
 }

@@ -68,12 +68,13 @@ impl Protection {
     pub fn skips_point(&mut self, current: &mut Current, call: &Syscall) -> io::Result<bool> {
         let (now, budget) = (Instant::now(), &self.account.budget);
         let (time, reserve) = (budget.usual_time(), budget.burst_reserve());
-        // After an earlier gap, this may be the first effect of a burst, whose point would soon be useless.
         let is_in_burst = self.is_in_burst();
-        if !current.has_point() || !(is_in_burst || self.has_had_gap) || !is_brief(current, call)? {
+        let is_sync = SYNCS.contains(&table::find(call.nr).map_or("", |row| row.name));
+        // The point before the first effect of a burst is soon useless, so it too must leave the reserve.
+        let may_begin_burst = self.expects_bursts && !is_sync;
+        if !current.has_point() || !(is_in_burst || may_begin_burst) || !is_brief(current, call)? {
             return Ok(false);
         }
-        let is_sync = SYNCS.contains(&table::find(call.nr).map_or("", |row| row.name));
         self.account.begin(current, Priority::Required);
         if (is_sync || !self.is_in_gap())
             && (!is_in_burst || self.schedule.claim_burst_point(now, time, is_sync))
@@ -83,7 +84,6 @@ impl Protection {
         }
         if !self.is_in_gap() {
             rollback::begin_gap(current)?;
-            self.has_had_gap = true;
             self.account.settle(current);
             log::debug!(target: "mos::recovery", "process {}: gap", current.home_pid());
         }
@@ -98,6 +98,7 @@ impl Protection {
         }
         gap.skipped.insert(call.tid(), call.id());
         (gap.effects, gap.ends_at) = (gap.effects + 1, None);
+        self.expects_bursts = gap.effects > 1;
         if gap.effects > MAX_EFFECTS {
             self.on_error(current, &PointError::TooExpensive, true)?;
         }

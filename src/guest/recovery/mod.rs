@@ -75,7 +75,8 @@ pub struct Protection {
     /// The task had a journal when it was last observed.
     is_active: bool,
     gap: Option<Gap>,
-    has_had_gap: bool,
+    /// Its last gap had several effects.
+    expects_bursts: bool,
     growth: Growth,
     transfer: Transfer,
     appends: Appends,
@@ -118,7 +119,7 @@ impl Protection {
             log: None,
             is_active: false,
             gap: None,
-            has_had_gap: false,
+            expects_bursts: false,
             growth: Growth::default(),
             transfer: Transfer::default(),
             appends: Appends::default(),
@@ -206,8 +207,9 @@ impl Protection {
         if usage == Use::None && matches!(need, Need::Log) {
             self.note_output(current, call)?;
         }
+        let awaits_point = self.is_in_gap() || self.appends.has_undoable_pwrite();
         Ok(match need {
-            Need::Nothing if self.is_in_gap() && gap::may_block_deputy(call) => Need::Point((0, 0)),
+            Need::Nothing if awaits_point && gap::may_block_deputy(call) => Need::Point((0, 0)),
             need => need,
         })
     }
@@ -322,7 +324,7 @@ impl Protection {
     }
 
     /// Processes often share a file through `pwrite`, which would prevent its truncation. That syscall
-    /// therefore counts only in a burst, whose points the budget could not afford.
+    /// therefore counts only in a long and fast series, which a point follows as it does a gap.
     fn as_write(&mut self, current: &Current, call: &Syscall) -> Option<Write> {
         let (fd, [_, _, len, position, ..]) = (call.fd(), call.args);
         match call.nr {
@@ -331,13 +333,14 @@ impl Protection {
                 len: syscall::whole_transfer(call.nr, &call.args, &current.memory())?,
                 position: None,
             }),
-            abi::SYS_PWRITE64 if self.is_in_burst() || self.appends.is_continued(fd, position) => {
+            abi::SYS_PWRITE64 => {
+                let is_fast = self.is_in_burst() || self.appends.has_undoable_pwrite();
+                if !self.appends.count_pwrite(fd, position, len) || !is_fast {
+                    self.appends.forget_size(fd);
+                    return None;
+                }
                 let position = Some(position);
                 Some(Write { fd, len, position })
-            }
-            abi::SYS_PWRITE64 => {
-                self.appends.forget_size(fd);
-                None
             }
             _ => None,
         }
@@ -389,6 +392,11 @@ impl Protection {
             Output::File(target) if self.appends.prepare_undo(current, target)? => {
                 forward.request.flags |= LOGGED | COUNTED;
                 self.transfer.is_wanted |= priority == Priority::Preferred;
+                if self.appends.has_undoable_pwrite() {
+                    let pause = self.account.budget.affordable_interval();
+                    self.schedule.retry_in(Instant::now(), pause);
+                    self.transfer.is_wanted = true;
+                }
             }
             Output::File(_) => return Ok(false),
             Output::Close(fd) => return self.appends.prepare_reopen(current, *fd),

@@ -33,7 +33,8 @@ impl Exits {
         self.polled.remove(&pid);
     }
 
-    /// Whether a pidfd shows that the process has not exited, so that no other can have its pid.
+    /// Whether a pidfd shows that the process has not exited, so that no other can have its pid. For
+    /// simplicity, false while the exit of any watched process is pending.
     pub(crate) fn shows_alive(&self, pid: Pid) -> bool {
         self.pidfds.contains_key(&pid) && self.set.ready().is_empty()
     }

@@ -285,6 +285,42 @@ def renewed_together():
         finish(pid)
 
 
+def directory_of_sibling():
+    """A child that relies on another host's renewals must still see that its working directory was renamed."""
+    install()
+    name, (ready, tell) = os.path.abspath(path(7)), os.pipe()
+    before, after = (f"{os.environ['MOSIX_ROOT']}/{it}{NODE}" for it in ["before", "after"])
+    os.mkdir(before)
+
+    def spin(seconds):
+        end = time.monotonic() + seconds
+        while time.monotonic() < end:
+            pass
+
+    def renew():
+        while True:
+            os.stat(name)
+            spin(0.02)
+
+    def watch():
+        os.chdir(before)
+        os.write(tell, b"x")
+        for _ in range(100):
+            spin(0.3)
+            os.stat(name)
+            if os.getcwd() == after:
+                return print("renamed")
+
+    renewer, watcher = start(renew), start(watch)
+    os.read(ready, 1)
+    updates = logged("update with")
+    wait_until(lambda: not NODE or logged("update with") > updates + 4)
+    os.rename(before, after)
+    finish(watcher)
+    os.kill(renewer, signal.SIGKILL)
+    os.waitpid(renewer, 0)
+
+
 def renewed():
     """The child makes no request, so only its periodic renewals show it a change and a new working directory."""
     os.mkdir("before")

@@ -97,19 +97,28 @@ def transactions():
     assert os.pread(fd, 9, 0) == b"%9d" % count
 
 
-def chunks():
-    """Extends a file with pwrite, as HDF5 does. A recovery must truncate it, and keep the file offset."""
-    fd = os.open("output", os.O_CREAT | os.O_RDWR)
-    os.write(fd, b"head")
-    os.lseek(fd, 1, os.SEEK_SET)
+def extend(fd):
+    """Extends a file with pwrite, as HDF5 does. The first calls of a series have points, and must not be a burst."""
+    os.pwrite(fd, b"head....", 0)
     leave()
-    os.mkdir("begun")
     for line in range(500):
-        assert os.fstat(fd).st_size == 4 + 10 * line
-        os.pwrite(fd, b"%9d\n" % line, 4 + 10 * line)
+        if line < 4:
+            time.sleep(0.5)
+        assert os.fstat(fd).st_size == 8 + 10 * line
+        os.pwrite(fd, b"%9d\n" % line, 8 + 10 * line)
     # The script watches `output` instead of `done`, which would need a point.
     wait_for("stop")
-    assert os.read(fd, 1 << 16) == b"ead" + b"".join(b"%9d\n" % line for line in range(500))
+
+
+def chunks():
+    fd = os.open("output", os.O_CREAT | os.O_RDWR)
+    os.lseek(fd, 7, os.SEEK_SET)
+    extend(fd)
+    assert os.read(fd, 1 << 16) == b"." + b"".join(b"%9d\n" % line for line in range(500))
+
+
+def inherited_chunks():
+    extend(3)
 
 
 def stream():

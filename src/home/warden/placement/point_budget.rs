@@ -76,7 +76,7 @@ impl PointBudget {
         self.cpu += time.as_secs_f64();
     }
 
-    /// Adds the share of what the job has computed at home before its first loan, such as a script's
+    /// Adds the share of what the job's first process has computed at home before the first loan, such as a script's
     /// imports. New workers need it, since their first points are their largest.
     pub fn add_startup_time(&mut self, cpu_time: impl FnOnce() -> Duration) {
         if !std::mem::replace(&mut self.has_startup_time, true) {

@@ -127,8 +127,8 @@ impl Session {
         self.renewal.is_some()
     }
 
-    /// When another host of this node has last found that the manifest has no further changes.
-    pub fn renewed_by_others(&self, task: &Task) -> Option<Instant> {
+    /// When any host of this node has last found that the manifest has no further changes.
+    pub fn renewed_on_node(&self, task: &Task) -> Option<Instant> {
         let renewals = self.shared_renewals.get_or_init(|| {
             Renewals::connect(ManifestId {
                 home: task.home().node,

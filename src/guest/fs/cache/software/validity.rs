@@ -104,6 +104,7 @@ impl Validity {
     /// service, and waits for it only if the manifest has expired.
     pub fn extend(&mut self, current: &Current, session: &mut Session) -> io::Result<()> {
         let tid = current.thread().home_tid().0;
+        let earlier_expiry = self.expires;
         if !session.is_renewing() {
             self.adopt_renewal(current, session);
         }
@@ -117,10 +118,10 @@ impl Validity {
                 session.end_renewal(current)?;
                 self.expires = Instant::now() + LIFETIME;
             }
-            // Without the deputy, only the manifest can show that the directory still has its path.
-            if self.complete(&session.manifest, b"").is_err() {
-                self.cwd = None;
-            }
+        }
+        // Without the deputy, only the manifest can show that the directory still has its path.
+        if self.expires != earlier_expiry && self.complete(&session.manifest, b"").is_err() {
+            self.cwd = None;
         }
         if self.expires_soon() && !session.is_renewing() {
             log::trace!("renewing the manifest ahead");
@@ -130,7 +131,7 @@ impl Validity {
     }
 
     fn adopt_renewal(&mut self, current: &Current, session: &Session) {
-        let expires = session.renewed_by_others(current).map(|at| at + LIFETIME);
+        let expires = session.renewed_on_node(current).map(|at| at + LIFETIME);
         if let Some(expires) = expires.filter(|it| *it > self.expires) {
             log::trace!("another host has renewed the manifest");
             self.expires = expires;
