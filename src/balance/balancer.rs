@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::net::Ipv4Addr;
 
 use super::estimate::{Estimate, Offer, Plan, Step, estimate, has_room, work_of};
+use super::ledger::{Ledger, Reply};
 use super::links::Links;
 use super::model::{Costs, Process, Site};
-use super::pools::Pools;
 use super::promises::{Answer, Ask, Promises};
 use super::sharing::Sharing;
 use super::stream::Stream;
@@ -14,6 +14,7 @@ use crate::gossip::Time;
 use crate::wire::refusal::Retry;
 
 mod migrating;
+mod refuge;
 mod returning;
 mod stakes;
 mod starting;
@@ -30,6 +31,8 @@ const MOVE_WAIT: Time = 60_000;
 const REST: Time = 30_000;
 /// The same after a refusal whose reason passes.
 const SHORT_REST: Time = 2000;
+/// What a node has answered is taken to be newer than its report for so many milliseconds.
+const HEARD: Time = 1000;
 /// Another node must be this many times as fast.
 const BETTER: f64 = 1.1;
 /// What a target must offer, of what its report made one expect.
@@ -82,17 +85,6 @@ struct Open {
     way: Option<f64>,
 }
 
-/// What a node has said of itself when it was asked for a program: newer than its report.
-#[derive(Clone, Copy, Debug)]
-struct Heard {
-    start: u64,
-    /// How often it has refused that one.
-    refusals: u32,
-    running: f64,
-    free: f64,
-    until: Time,
-}
-
 /// One node's policy.
 pub struct Balancer {
     costs: Costs,
@@ -106,11 +98,9 @@ pub struct Balancer {
     resting: HashMap<u64, Time>,
     /// Nodes that take no processes of a home, and until when that is believed.
     shut: HashMap<(Ipv4Addr, Ipv4Addr), Time>,
-    /// What nodes have said lately when they were asked for programs of this node.
-    heard: HashMap<Ipv4Addr, Heard>,
     /// The transfer time of each process that was considered for leaving.
     transfers: HashMap<u64, f64>,
-    pub(crate) pools: Pools,
+    pub(crate) ledger: Ledger,
     pub(crate) returns: returning::Returns,
     stream: Stream,
     /// An input, which the caller keeps current.
@@ -132,9 +122,8 @@ impl Balancer {
             leaving: HashMap::new(),
             resting: HashMap::new(),
             shut: HashMap::new(),
-            heard: HashMap::new(),
             transfers: HashMap::new(),
-            pools: Pools::default(),
+            ledger: Ledger::default(),
             returns: returning::Returns::default(),
             stream: Stream::default(),
             sharing: Sharing::default(),
@@ -253,8 +242,12 @@ impl Balancer {
             .iter()
             .position(|open| open.id == answer.id && open.to == from)?;
         let open = self.asked.swap_remove(at);
-        if let Subject::Start(start) = open.what {
-            self.hear(start, from, answer, now);
+        match open.what {
+            Subject::Start(start) => self.hear(start, from, answer, now),
+            Subject::Move(_) if answer.yes => {
+                self.ledger.on_reply(from, Reply::new(answer, now + HEARD))
+            }
+            Subject::Move(_) => {}
         }
         if let Some(seconds) = open.way.filter(|_| answer.yes) {
             self.stream.leaves(seconds, now);
@@ -288,6 +281,7 @@ impl Balancer {
 
     /// A process that was to leave is gone.
     pub fn left(&mut self, process: u64) {
+        self.ledger.on_arrival(process);
         self.leaving.remove(&process);
     }
 
@@ -295,6 +289,7 @@ impl Balancer {
     pub fn stayed(&mut self, process: u64, retry: Retry, now: Time) {
         self.leaving.remove(&process);
         self.links.on_failure(process);
+        self.ledger.on_failure(process);
         let rest = match retry {
             Retry::Soon => SHORT_REST,
             Retry::AfterChange => REST,
@@ -313,7 +308,7 @@ impl Balancer {
         self.leaving.retain(|_, (.., until)| *until > now);
         self.resting.retain(|_, until| *until > now);
         self.shut.retain(|_, until| *until > now);
-        self.heard.retain(|_, heard| heard.until > now);
+        self.ledger.advance(now);
         let is_start = |open: &Open| matches!(open.what, Subject::Start(_));
         self.asked.retain(|open| open.until > now || is_start(open));
         self.transfers.retain(|id, _| {

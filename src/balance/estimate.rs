@@ -2,11 +2,7 @@
 //!
 //! Starts, workers, migrations, evacuations and recoveries all compare the results of [`estimate`].
 
-use std::net::Ipv4Addr;
-
-use super::links::{Link, costs_over};
 use super::model::{Costs, MEMORY_RESERVE, Process, Site};
-use crate::gossip::Load;
 
 /// The standard CPU seconds that are assumed for a process without a prediction.
 pub(super) const TYPICAL_WORK: f64 = 10.0;
@@ -161,31 +157,6 @@ pub(super) fn estimate(process: &Process, plan: &Plan, at: &Offer, home: &Offer)
     }
 }
 
-/// A node that accepts guests, as a warden knows it.
-#[derive(Clone, Copy)]
-pub(crate) struct Server {
-    pub node: Ipv4Addr,
-    pub load: Load,
-    pub link: Option<Link>,
-}
-
-impl Server {
-    /// The time that a typical process of this size takes to migrate there and finish, beside
-    /// `unreported` others that the load does not show yet.
-    pub(crate) fn typical_s(&self, megabytes: u64, unreported: usize) -> f64 {
-        let mut site = Site::new(self.node, &self.load);
-        site.running += unreported as f64;
-        let process = Process {
-            memory: megabytes as f64,
-            ..Process::unknown(self.node)
-        };
-        let costs = costs_over(self.link, Costs::default());
-        let plan = Plan::new(Step::Migrate, work_of(&process), costs);
-        let offer = Offer::to(&process, &site);
-        estimate(&process, &plan, &offer, &offer).total_s()
-    }
-}
-
 pub(super) fn is_swapping(site: &Site) -> bool {
     site.mem_total > 0.0 && site.mem_free < MEMORY_RESERVE / 2.0 * site.mem_total
 }
@@ -197,7 +168,10 @@ pub(super) fn has_room(site: &Site, process: &Process) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use super::*;
+    use crate::gossip::Load;
 
     fn site(number: u8, running: f64) -> Site {
         Site {

@@ -31,7 +31,7 @@ const BACKOFF: Time = 60_000;
 const MAX_DOUBLINGS: u32 = 6;
 
 /// What a path costs a process whose syscalls are all counted. Without a link, these are the `fixed` costs.
-pub(super) fn costs_over(link: Option<Link>, fixed: Costs) -> Costs {
+fn costs_over(link: Option<Link>, fixed: Costs) -> Costs {
     link.map_or(fixed, |link| Costs {
         move_s: fixed.move_s + MIGRATION_TRIPS * link.round_trip_s,
         start_s: fixed.start_s + START_TRIPS * link.round_trip_s,

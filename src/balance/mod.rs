@@ -2,14 +2,15 @@
 //!
 //! Every decision compares the times that `estimate` gives for a process on different nodes; see `docs/internals/balancing.md`.
 //!
-//! Information on others is old, and others act on it too. So nobody moves a process on the strength of it: the target is asked
-//! first ([`Ask`]), knows its own load and what it has promised to others, and says yes or no.
+//! Information on others is old, and others act on it too. So the target is asked first ([`Ask`]), knows its own load and what it
+//! has promised to others, and says yes or no. Its replies, and the processes that cannot wait for one, are recorded in the `ledger`.
 
 mod balancer;
 mod compat;
 mod estimate;
 mod freezing;
 mod headroom;
+mod ledger;
 mod links;
 mod model;
 mod pools;
@@ -19,7 +20,6 @@ mod stream;
 
 pub use balancer::{Asking, Balancer, Choice, Granted, Subject};
 pub(crate) use balancer::{Interest, Stake};
-pub(crate) use estimate::Server;
 pub use freezing::{Candidate, FreezeOrder, FreezeRules, Freezer};
 pub(crate) use links::{Link, Links, Observed};
 pub use model::{Bound, Costs, Process, Site};

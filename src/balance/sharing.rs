@@ -43,17 +43,22 @@ impl Sharing {
 
     /// The process with only the memory that it is charged for on `node`.
     pub(super) fn towards(&self, process: &Process, node: Ipv4Addr) -> Process {
-        let member = self
-            .members
-            .get(&process.id)
-            .filter(|_| node != process.home);
-        let present =
-            member.and_then(|(group, shared)| Some(self.copies.get(&(*group, node))?.min(*shared)));
-        let mut charged = discounted(process, present);
+        let mut charged = discounted(process, self.present(process, node));
         if node != process.home {
             charged.memory += self.unsent_files.get(&process.id).unwrap_or(&0.0);
         }
         charged
+    }
+
+    /// The shared megabytes of a process that `node` has already.
+    fn present(&self, process: &Process, node: Ipv4Addr) -> Option<f64> {
+        let (group, shared) = (self.members.get(&process.id)).filter(|_| node != process.home)?;
+        Some(self.copies.get(&(*group, node))?.min(*shared))
+    }
+
+    /// The megabytes that a process adds to `node` as it arrives.
+    pub(super) fn stored_on(&self, process: &Process, node: Ipv4Addr) -> f64 {
+        (process.memory - self.present(process, node).unwrap_or(0.0)).max(0.0)
     }
 
     /// The megabytes that its departure is expected to free.

@@ -17,6 +17,7 @@ use super::extension::{Features, Message};
 use super::frame::to_frame;
 use super::monitor::Process;
 use super::node::VERSION;
+use super::refuge;
 use crate::config::Paths;
 use crate::sys::ids::Pid;
 use crate::sys::procfs;
@@ -50,7 +51,10 @@ pub(crate) enum Event {
     /// a `FromMosd::Lasts` that tells whether any is migrating.
     Disperse,
     /// Asks for the links that mosd has measured. The answer is a `Vec<(Ipv4Addr, Link)>`, and no `FromMosd`.
+    /// Only the wardens of earlier releases ask, which choose nodes themselves.
     Links,
+    /// The answer is an `Option<Ipv4Addr>`, and no `FromMosd`.
+    Refuge(refuge::Request),
 }
 
 /// The path from this node to another.
@@ -86,11 +90,6 @@ impl Client {
             FromMosd::World { own, .. } => Ok(own),
             _ => Err(io::ErrorKind::InvalidData.into()),
         }
-    }
-
-    pub(crate) fn links(&mut self) -> io::Result<Vec<(Ipv4Addr, Link)>> {
-        self.send_event(&Event::Links)?;
-        self.answer_as()
     }
 
     pub(crate) fn send_event(&mut self, event: &Event) -> io::Result<()> {

@@ -30,6 +30,7 @@ pub(crate) mod noise;
 pub(crate) mod offer;
 pub(crate) mod pid_counter;
 pub mod queue;
+pub(crate) mod refuge;
 pub mod refusal;
 pub mod release;
 pub(crate) mod removal;

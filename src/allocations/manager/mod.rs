@@ -258,7 +258,6 @@ impl Manager {
         let servers = self.members.all.values().filter(|it| it.takes_guests());
         let servers = servers.map(|it| Server {
             address: it.address(),
-            cpus: it.report.cpus.into(),
             usage: it.report.usage,
         });
         self.waiting

@@ -6,7 +6,7 @@
 
 mod orders;
 mod process;
-mod reservations;
+mod servers;
 mod space;
 mod turns;
 
@@ -30,7 +30,7 @@ use crate::sys::{abi, procfs, room};
 use crate::wire::control::{Frozen, Place, ProcInfo, Target};
 use orders::{Failure, Order};
 use process::{Process, Wait};
-use reservations::Reservations;
+use servers::Thaws;
 use space::Space;
 use turns::{Guest, Turns, Verdict};
 
@@ -74,7 +74,6 @@ pub struct Demand {
 #[derive(Clone, Copy)]
 pub struct Server {
     pub address: Ipv4Addr,
-    pub cpus: f64,
     pub usage: Usage,
 }
 
@@ -108,7 +107,6 @@ pub fn start(paths: &Paths, has_command: bool, events: Sender<Event>) -> io::Res
         thaw_lock: File::create(joining::thaw_lock(paths))?,
         space: Space::new(paths)?,
         turns: Turns::default(),
-        reservations: Reservations::default(),
         input: Arc::clone(&input),
         events,
         processes: BTreeMap::new(),
@@ -142,7 +140,6 @@ struct Waiting {
     thaw_lock: File,
     space: Space,
     turns: Turns,
-    reservations: Reservations,
     input: Arc<Mutex<Input>>,
     events: Sender<Event>,
     processes: BTreeMap<i32, Process>,
@@ -158,8 +155,7 @@ impl Waiting {
 
     fn run(&mut self) {
         loop {
-            let mut input = self.input();
-            self.reservations.apply(&mut input.servers, Instant::now());
+            let input = self.input();
             let is_last = input.is_last;
             let operation = input
                 .has_work
@@ -245,8 +241,9 @@ impl Waiting {
         }
         frozen.sort_unstable();
         self.turns.observe(&input.servers);
+        let mut thaws = Thaws::new(&self.paths);
         for (_, pid) in &frozen {
-            orders.extend(self.decide_frozen(*pid, frozen.len(), &mut input, &guests));
+            orders.extend(self.decide_frozen(*pid, frozen.len(), &mut input, &mut thaws, &guests));
         }
         let _ = self.events.send(Event::Demand(self.demand));
         orders
@@ -258,6 +255,7 @@ impl Waiting {
         pid: i32,
         count: usize,
         input: &mut Input,
+        thaws: &mut Thaws,
         guests: &[Guest],
     ) -> Option<Order> {
         // A stopped process cannot be thawed.
@@ -274,7 +272,7 @@ impl Waiting {
         if is_signalled {
             process.exempt_until = Some(Instant::now() + EXEMPTION);
         }
-        if let Some(node) = self.reservations.reserve(&mut input.servers, megabytes) {
+        if let Some(node) = thaws.node_for(pid, megabytes, &mut input.servers) {
             if wait.is_direct && (wait.refusals < DIRECT_ATTEMPTS || !fits_here) {
                 order.targets.clear();
             }

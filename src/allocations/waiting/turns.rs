@@ -102,7 +102,6 @@ mod tests {
         };
         let servers = [Server {
             address: NODE,
-            cpus: 2.0,
             usage,
         }];
         let guests = [(1, 400), (2, 900), (3, 1)].map(|(pid, seconds)| Guest {

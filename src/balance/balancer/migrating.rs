@@ -1,5 +1,7 @@
 //! Which running processes migrate, and where to.
 
+use std::collections::HashSet;
+
 use super::{AS_REPORTED, Asking, BETTER, Balancer, Subject, least_speed};
 use crate::balance::estimate::{Offer, Step, is_swapping};
 use crate::balance::model::{MEMORY_RESERVE, Process, Site};
@@ -60,11 +62,13 @@ impl Balancer {
             return Vec::new();
         }
         let mut here = self.expected(here);
-        self.pools.update(processes, here.node, view, now);
+        let view = Vec::from_iter(view.iter().map(|it| self.ledger.expected(it)));
+        self.ledger.update(processes, here.node, &view);
+        let settling: HashSet<u64> = self.ledger.settling(here.node).collect();
         let mut candidates: Vec<&Process> = processes
             .iter()
             .filter(|process| self.may_move(process, &here))
-            .filter(|it| is_swapping(&here) || !self.pools.is_settling(it.id, here.node, now))
+            .filter(|it| is_swapping(&here) || !settling.contains(&it.id))
             .collect();
         let mut round = Round {
             here: without_one(&here),

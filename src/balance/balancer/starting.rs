@@ -2,9 +2,11 @@
 
 use std::net::Ipv4Addr;
 
-use super::{BETTER, Balancer, Choice, Heard, Subject, least_speed};
+use super::{BETTER, Balancer, Choice, HEARD, Subject, least_speed};
 use crate::balance::estimate::{Estimate, Offer, Plan, Step, TYPICAL_WORK, estimate};
+use crate::balance::ledger::Reply;
 use crate::balance::model::{Process, Site};
+use crate::balance::pools;
 use crate::balance::promises::{Answer, Ask};
 use crate::gossip::Time;
 
@@ -13,22 +15,10 @@ const HOPES: u32 = 32;
 const QUESTIONS: u32 = 40;
 /// Who has refused a program so often is not asked for it again: it has a reason that its load does not tell.
 const ENOUGH: u32 = 2;
-/// What a node has answered is taken to be newer than its report for so many milliseconds.
-const HEARD: Time = 1000;
 /// The penalty of home if a process would be frozen there.
 const FROZEN: f64 = 100.0;
 /// The penalty of a node that should be used only if no other has the memory.
 const LAST_RESORT: f64 = 1e6;
-
-impl Heard {
-    fn upon(&self, place: &Site) -> Site {
-        Site {
-            running: self.running,
-            mem_free: self.free,
-            ..*place
-        }
-    }
-}
 
 impl Balancer {
     /// The best node for a program by what is known, this one if it is as good; nobody is asked.
@@ -37,9 +27,10 @@ impl Balancer {
         let home_s = self.home_s(process, &home);
         let usable = view
             .iter()
+            .map(|it| self.ledger.expected(it))
             .filter(|it| it.node != here.node && self.takes(it, process));
         let rated = usable.map(|it| {
-            let start = self.remote_start(process, &Offer::to(process, it), &home);
+            let start = self.remote_start(process, &Offer::to(process, &it), &home);
             (start.total_s(), it.node)
         });
         // Of equal nodes, the last one wins.
@@ -49,20 +40,14 @@ impl Balancer {
         }
     }
 
-    /// The best of `view`, home aside, for a guest that must leave this node.
-    pub(crate) fn refuge(&self, here: Ipv4Addr, guest: &Process, view: &[Site]) -> Option<usize> {
-        let seconds = |site: &Site| {
-            let (at, home) = (Offer::to(guest, site), Offer::idle_like(site));
-            (self.time_on(guest, (here, Step::Migrate), &at, &home)).total_s()
-        };
-        let usable = (0..view.len())
-            .filter(|at| view[*at].node != guest.home && self.takes(&view[*at], guest));
-        usable.min_by(|a, b| seconds(&view[*a]).total_cmp(&seconds(&view[*b])))
-    }
-
     /// Counts a worker on the node that [`Balancer::node_for_worker`] has chosen.
     pub(crate) fn add_worker(&mut self, process: &Process, node: Ipv4Addr, now: Time) {
-        self.pools.add(process, node, now);
+        let arriving_mb = match node == process.home {
+            true => 0.0,
+            false => self.sharing.stored_on(process, node),
+        };
+        self.ledger.advance(now);
+        (self.ledger).add_worker(process, node, arriving_mb.max(process.needs));
         self.links.on_departure(process.id, node);
     }
 
@@ -76,17 +61,27 @@ impl Balancer {
         is_deterred: bool,
         now: Time,
     ) -> Ipv4Addr {
-        let usable = view
-            .iter()
-            .filter(|it| it.cluster == 0 && self.takes(it, process));
-        let (mut good, poor): (Vec<Site>, Vec<Site>) =
-            usable.partition(|it| !(is_deterred && self.links.is_costly(it.node)));
-        good.push(*here);
-        let home = Offer::effective(&Site {
-            running: here.running + self.pools.count_at(here.node),
+        self.ledger.advance(now);
+        let (mut good, mut poor) = (Vec::new(), Vec::new());
+        for report in view.iter().filter(|it| it.cluster == 0) {
+            let site = self.ledger.observe(report);
+            // Declared sizes may add up to more than the cluster has.
+            let fits = self.takes(&site, process)
+                || process.needs > 0.0 && self.takes(&self.ledger.overcommitted(report), process);
+            match is_deterred && self.links.is_costly(site.node) {
+                true => poor.extend(fits.then_some(site)),
+                false => good.extend(fits.then_some(site)),
+            }
+        }
+        good.push(Site {
+            mem_free: self.ledger.observe(here).mem_free,
             ..*here
         });
-        // `Pools` accounts for its memory. Others take the tasks while that is being sent.
+        let home = Offer::effective(&Site {
+            running: here.running + self.ledger.census(here.node).active,
+            ..*here
+        });
+        // `pools` accounts for its memory. Others take the tasks while that is being sent.
         let worker = Process {
             memory: 0.0,
             needs: 0.0,
@@ -95,7 +90,7 @@ impl Balancer {
         let (links, fixed) = (&self.links, self.costs);
         // What a sibling has used in a trial says nothing about the work that is left.
         let work = process.work.unwrap_or(TYPICAL_WORK);
-        let sharers = self.pools.count_remote(here.node);
+        let sharers = self.ledger.count_remote(here.node);
         let seconds = |site: &Site| {
             let plan = Plan {
                 step: if site.node == here.node {
@@ -110,12 +105,11 @@ impl Balancer {
             estimate(&worker, &plan, &Offer::to(&worker, site), &home).total_s()
         };
         let choose = |sites: &Vec<Site>| {
-            self.pools
-                .choose(sites, (here.node, seconds), process.needs, now)
+            pools::choose(&mut self.ledger, sites, (here.node, seconds), process.needs)
         };
         let mut node = [&good, &poor].into_iter().find_map(choose);
         if node.is_none() && process.needs > 0.0 {
-            node = self.pools.roomiest(&[good, poor].concat(), process.needs);
+            node = pools::roomiest(&mut self.ledger, &[good, poor].concat(), process.needs);
         }
         node.unwrap_or(here.node)
     }
@@ -136,9 +130,8 @@ impl Balancer {
         let mut best: Option<(Offer, Estimate, Key)> = None;
         let home_s = self.home_s(process, home);
         for place in view {
-            let heard = self.heard.get(&place.node);
-            let place = heard.map_or(*place, |heard| heard.upon(place));
-            let answer = heard.filter(|heard| heard.start == start);
+            let (heard, place) = (self.ledger.reply(place.node), self.ledger.expected(place));
+            let answer = heard.filter(|heard| heard.start == Some(start));
             let out = answer.map_or(!hopes, |answer| answer.refusals >= ENOUGH);
             if out || !self.takes(&place, process) {
                 continue;
@@ -163,23 +156,16 @@ impl Balancer {
 
     /// A node answers for a program.
     pub(super) fn hear(&mut self, start: u64, from: Ipv4Addr, answer: &Answer, now: Time) {
-        let before = self.heard.get(&from).filter(|heard| heard.start == start);
-        let refusals = before.map_or(0, |heard| heard.refusals) + u32::from(!answer.yes);
-        let heard = Heard {
-            start,
-            refusals,
-            running: f64::from(answer.running) / 100.0,
-            free: f64::from(answer.free),
-            until: now + HEARD,
-        };
-        self.heard.insert(from, heard);
+        let before = self.ledger.reply(from).filter(|it| it.start == Some(start));
+        let mut reply = Reply::new(answer, now + HEARD);
+        reply.start = Some(start);
+        reply.refusals = before.map_or(0, |it| it.refusals) + u32::from(!answer.yes);
+        self.ledger.on_reply(from, reply);
     }
 
     /// A program that began at a node has ended: who has said since how many run there counted it.
     pub fn ended_at(&mut self, node: Ipv4Addr) {
-        if let Some(heard) = self.heard.get_mut(&node) {
-            heard.running = (heard.running - 1.0).max(0.0);
-        }
+        self.ledger.on_end(node);
     }
 
     fn remote_start(&self, process: &Process, at: &Offer, home: &Offer) -> Estimate {
@@ -210,7 +196,7 @@ impl Balancer {
         (view, asked): (&[Site], u32),
         now: Time,
     ) -> Choice {
-        self.heard.retain(|_, heard| heard.until > now);
+        self.ledger.advance(now);
         let mut home = self.expected(here);
         if self.unaware {
             home.running = home.running.max(home.cpus);

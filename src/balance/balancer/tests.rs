@@ -1,5 +1,6 @@
 mod links;
 mod pools;
+mod refuge;
 mod workers;
 
 use super::*;

@@ -303,6 +303,8 @@ impl Clients {
                     continue;
                 }
                 client.namespace.translate_request(request);
+            } else if let Incoming::Extension(Event::Refuge(request)) = &mut request {
+                client.namespace.translate_pid(&mut request.pid);
             }
             return Ok(Some((client.peer, request)));
         }

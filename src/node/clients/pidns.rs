@@ -89,6 +89,10 @@ impl PidNamespace {
         Some(())
     }
 
+    pub fn translate_pid(&self, pid: &mut i32) -> Option<bool> {
+        Some(self.pid_map()?.to_outer(pid))
+    }
+
     pub fn translate_reply(&self, message: &mut FromMosd) -> Option<()> {
         match message {
             FromMosd::Move { pid, .. } => {

@@ -109,6 +109,7 @@ impl EventLog {
             | Event::CpuModels
             | Event::Disperse
             | Event::Links
+            | Event::Refuge(_)
             | Event::NextStartNeeds(_) => {}
             Event::BatchStarted { node, command } => {
                 let part = node.map_or(Part::Local, |node| Part::Caller { node });

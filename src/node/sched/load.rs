@@ -127,10 +127,11 @@ impl Scheduler {
             }
         });
         let mut sites = Vec::from_iter(sites);
-        self.balancer.pools.correct(&mut sites, self.time(now));
+        self.balancer.ledger.advance(self.time(now));
         if self.login.exists() {
             let own = Site::new(cluster.address(), &self.meter.load(self.workload.running()));
-            self.login.observe(sites.iter().chain([&own]));
+            let expected = sites.iter().map(|it| self.balancer.ledger.expected(it));
+            self.login.observe(expected.chain([own]));
             sites.iter_mut().for_each(|it| self.login.adjust(it));
         }
         sites

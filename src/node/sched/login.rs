@@ -33,7 +33,7 @@ impl Login {
         self.node == Some(node)
     }
 
-    pub fn observe<'a>(&mut self, sites: impl Iterator<Item = &'a Site>) {
+    pub fn observe(&mut self, sites: impl Iterator<Item = Site>) {
         let servers = sites.filter(|it| !self.is(it.node));
         self.server_load = servers.map(|it| it.running / it.cpus).fold(0.0, f64::max);
     }

@@ -1,12 +1,11 @@
 //! Load balancing, initial placement and automatic freezing. The algorithms are in `crate::balance`;
 //! this subsystem supplies their input and turns their decisions into [`Action`]s.
 //!
-//! A process is sent only to a node that has granted a reservation. Statistics are kept per local pid:
+//! No other part of mos chooses a node for a process, unless mosd does not answer. Statistics are kept per local pid:
 //! a forked or migrated process starts without history, as does one that is placed at exec. After a
 //! restart, the node reports an unknown load until wardens and hosts have had time to register.
 
 mod capacity;
-mod evacuation;
 mod features;
 mod freeze;
 mod fresh_loads;
@@ -17,6 +16,7 @@ mod meter;
 mod placement;
 mod probes;
 mod profiles;
+mod refuge;
 mod traffic;
 mod trials;
 mod workers;
@@ -26,7 +26,7 @@ use std::collections::{HashMap, HashSet};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use crate::balance::{Asking, Balancer, Bargain, Costs, Links, Process, Site, Subject};
+use crate::balance::{Answer, Asking, Balancer, Bargain, Costs, Links, Process, Site, Subject};
 use crate::config::Config;
 use crate::gossip::Note;
 use crate::node::clients::{ClientId, Clients, IfBusy, Message, Role};
@@ -285,6 +285,7 @@ impl Scheduler {
         let sampled = processes.values_mut().map(|(_, it)| it);
         self.traffic
             .end_round(sampled, &site, &mut self.balancer.links);
+        self.balancer.ledger.advance(self.time(now));
         for pid in self.processes.keys() {
             if !processes.contains_key(pid) {
                 self.balancer.left(pid.arg());
@@ -344,7 +345,7 @@ impl Scheduler {
         let time = self.time(now);
         self.probes.collect_test(now, &mut self.balancer.links);
         // A migration would distort the result.
-        if self.migrations.is_empty() && !self.balancer.pools.are_leaving(site.node, time) {
+        if self.migrations.is_empty() && !self.balancer.ledger.are_workers_leaving(site.node) {
             let stake = |to: &Site, least_mb| self.balancer.stake(site, &processes, to, least_mb);
             (self.probes).begin_test(&cx.cluster.config().paths, &candidates, stake, now);
         }
@@ -390,30 +391,33 @@ impl Scheduler {
                 let reply = Action::Gossip(from, Bargain::Cpu(self.cpu(), false));
                 self.actions.extend(wants_reply.then_some(reply));
             }
-            Ok(Bargain::Answer(answer)) if self.fresh_loads.on_reply(from, &answer) => {
-                self.place_queued(cx, now)
-            }
-            Ok(Bargain::Answer(answer)) => {
-                let links = &mut self.balancer.links;
-                self.actions
-                    .extend(self.probes.on_reply(from, answer.id, now, links));
-                if let Some(reply) = self.balancer.answered(from, &answer, time) {
-                    match reply.what {
-                        Subject::Start(id) => self.on_placement_reply(cx, id, &reply, now),
-                        Subject::Move(id) if reply.yes => {
-                            match self.balancer.returns.on_granted(id, time) {
-                                Some(limit) => self.limit_return(cx, Pid::from_arg(id), limit),
-                                None => self.migrate(cx, Pid::from_arg(id), reply.to, now),
-                            }
-                        }
-                        Subject::Move(_) => {}
-                    }
-                }
-            }
+            Ok(Bargain::Answer(answer)) => self.on_answer(cx, from, &answer, now),
             // Of any other note, the sender has another version, and will try other nodes.
             Err(_) => self.on_hub_note(cx.cluster, note, now),
         }
         self.take_actions()
+    }
+
+    fn on_answer(&mut self, cx: Context, from: Ipv4Addr, answer: &Answer, now: Instant) {
+        if let Some(until) = self.fresh_loads.on_reply(from, answer) {
+            let until = self.time(until);
+            self.balancer.ledger.on_load(from, answer, until);
+            return self.place_queued(cx, now);
+        }
+        let (time, links) = (self.time(now), &mut self.balancer.links);
+        self.actions
+            .extend(self.probes.on_reply(from, answer.id, now, links));
+        let Some(reply) = self.balancer.answered(from, answer, time) else {
+            return;
+        };
+        match reply.what {
+            Subject::Start(id) => self.on_placement_reply(cx, id, &reply, now),
+            Subject::Move(id) if reply.yes => match self.balancer.returns.on_granted(id, time) {
+                Some(limit) => self.limit_return(cx, Pid::from_arg(id), limit),
+                None => self.migrate(cx, Pid::from_arg(id), reply.to, now),
+            },
+            Subject::Move(_) => {}
+        }
     }
 
     fn migrate(&mut self, cx: Context, pid: Pid, to: Ipv4Addr, now: Instant) {

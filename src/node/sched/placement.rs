@@ -160,9 +160,8 @@ impl Scheduler {
         if self.workload.exclude(pid) {
             self.balancer.arrived();
         }
-        self.balancer
-            .pools
-            .remove(pid.arg(), self.time(Instant::now()));
+        self.balancer.ledger.advance(self.time(Instant::now()));
+        self.balancer.ledger.remove(pid.arg());
         let begins = begins && Needs::from(needs).adopts_features();
         let mut request = Request::new(warden, Bound { needs, begins });
         request.memory = Worker::of_query(id).map_or(0, |it| it.needs_mb);
@@ -213,13 +212,11 @@ impl Scheduler {
             if is_worker && self.placements.resume_at.is_some() {
                 continue;
             }
-            let mut candidates = self.candidates(cx.cluster, CANDIDATES, now);
+            let candidates = self.candidates(cx.cluster, CANDIDATES, now);
             if is_worker {
-                let doubtful = candidates
-                    .iter_mut()
-                    .filter(|it| self.balancer.pools.doubts(it));
+                let doubtful = (candidates.iter()).filter(|it| self.balancer.ledger.doubts(it));
                 self.placements.resume_at =
-                    self.fresh_loads.refresh(doubtful, &mut self.actions, now);
+                    (self.fresh_loads).query(doubtful.map(|it| it.node), &mut self.actions, now);
                 if self.placements.resume_at.is_some() {
                     continue;
                 }
@@ -261,9 +258,9 @@ impl Scheduler {
     }
 
     pub(super) fn collect_exits(&mut self, now: Instant) {
-        let time = self.time(now);
+        self.balancer.ledger.advance(self.time(now));
         for (pid, node) in self.workload.take_exits() {
-            self.balancer.pools.remove(pid.arg(), time);
+            self.balancer.ledger.remove(pid.arg());
             self.trials.on_exit(pid);
             if let Some(node) = node {
                 self.balancer.ended_at(node);

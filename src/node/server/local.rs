@@ -3,6 +3,8 @@
 use std::io;
 use std::net::Ipv4Addr;
 
+use serde::Serialize;
+
 use super::{LEASES, Server};
 use crate::event::local::Turn;
 use crate::node::clients::{ClientId, Message, OUTSIDE_ERROR, Role};
@@ -63,10 +65,11 @@ impl Server {
                 }
                 Incoming::Extension(Event::Disperse) => self.disperse(client, peer.uid),
                 Incoming::Extension(Event::Links) => {
-                    let links = self.sched.links().measured();
-                    if let Err(client) = self.clients.send_verbatim(client, &links, None) {
-                        self.disconnect(client);
-                    }
+                    self.send_verbatim(client, &self.sched.links().measured())
+                }
+                Incoming::Extension(Event::Refuge(request)) => {
+                    let node = self.sched.refuge(&self.cluster, request);
+                    self.send_verbatim(client, &node);
                 }
                 Incoming::Extension(event) => {
                     if let Event::Process {
@@ -82,6 +85,12 @@ impl Server {
             }
         }
         Ok(())
+    }
+
+    fn send_verbatim(&mut self, client: ClientId, body: &impl Serialize) {
+        if let Err(client) = self.clients.send_verbatim(client, body, None) {
+            self.disconnect(client);
+        }
     }
 
     /// Passes a request to its subsystem, and returns the immediate reply, if any.
@@ -131,6 +140,7 @@ impl Server {
             }
             ToMosd::Migrated(migration) => {
                 log_migration(cluster, peer.uid, &migration);
+                self.sched.on_migrated(cluster, &migration);
                 self.monitor.record(peer.uid, migration);
             }
             ToMosd::Shake => {

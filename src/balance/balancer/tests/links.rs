@@ -272,6 +272,7 @@ fn an_evacuated_guest_goes_where_it_finishes_first() {
     };
     for (running, expected) in [(1.0, 2), (3.0, 3)] {
         let view = [place(A, 0.0), small, place(C, running), place(far, 0.0)];
-        assert_eq!(far_from(far).refuge(here, &guest, &view), Some(expected));
+        let node = far_from(far).evacuate(here, &guest, &view, 0);
+        assert_eq!(node, Some(view[expected].node));
     }
 }

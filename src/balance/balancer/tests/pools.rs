@@ -4,7 +4,7 @@ use super::*;
 use crate::balance::Link;
 
 impl Balancer {
-    fn place_worker(
+    pub(super) fn place_worker(
         &mut self,
         here: &Site,
         process: &Process,

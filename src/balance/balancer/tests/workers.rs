@@ -32,7 +32,7 @@ fn while_workers_keep_leaving_more_of_them_do() {
     let mut home = Balancer::new(Costs::default());
     let mut leaves = |here, there, now| {
         // What the other node has answered before would count in the place of its report.
-        home.heard.clear();
+        home.ledger = Ledger::default();
         let (here, there) = (place(A, here), place(B, there));
         for asked in 0.. {
             let Choice::Ask(asking) = home.place(now, &here, &worker, (&[there], asked), now)

@@ -2,19 +2,18 @@
 //! runs out.
 
 use std::cmp::Reverse;
-use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use super::returns::{SMALL, is_running, resident};
-use crate::balance::Server;
 use crate::home::warden::Warden;
 use crate::home::warden::link::nodes;
 use crate::home::warden::memory::{Demand, Excess, Regrowth, Usage};
 use crate::home::warden::migration::admission;
 use crate::home::warden::tree::{Process, children_of, next_scan};
 use crate::sys::ids::Pid;
-use crate::sys::{tracked, unix};
+use crate::sys::tracked;
 use crate::wire::control::{Frozen, Target};
+use crate::wire::refuge::{Chooser, Request};
 
 /// The pause after a shortage that no departure can relieve.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -109,10 +108,10 @@ impl Warden {
         if excess.choose(&workers).is_none() {
             return;
         }
-        let (mut servers, mut has_sent) = (nodes::candidates(), false);
+        let (mut chooser, mut has_sent) = (nodes::chooser(self.home()), false);
         while let Some(at) = excess.choose(&workers) {
             let (pid, bytes) = workers.swap_remove(at);
-            if self.may_displace(pid, now) && self.displace(pid, &mut servers, now) {
+            if self.may_displace(pid, now) && self.displace(pid, &mut chooser, now) {
                 excess.on_departure(bytes);
                 has_sent = true;
             }
@@ -169,7 +168,7 @@ impl Warden {
         if !self.movers.iter().any(|(_, it)| it.departure().is_some())
             && let Some(&(pid, _)) = self.displaceable(which, now).first()
         {
-            self.displace(pid, &mut nodes::candidates(), now);
+            self.displace(pid, &mut nodes::chooser(self.home()), now);
         }
     }
 
@@ -201,8 +200,9 @@ impl Warden {
     }
 
     /// Returns false if no server has room.
-    fn displace(&mut self, pid: Pid, servers: &mut [Server], now: Instant) -> bool {
-        let server = server_for(resident(pid) + self.below_peak(pid), servers);
+    fn displace(&mut self, pid: Pid, chooser: &mut Chooser, now: Instant) -> bool {
+        let bytes = resident(pid) + self.below_peak(pid);
+        let server = chooser.choose(&Request::new(pid, bytes.div_ceil(1 << 20)));
         if let Some(node) = server {
             log::debug!("process {pid} leaves for {node} to make room at home");
             self.returns.on_displaced(pid, now);
@@ -210,18 +210,4 @@ impl Warden {
         }
         server.is_some()
     }
-}
-
-/// Takes `bytes` of a server's room, preferably a fast one's. The choice is random, because a node
-/// may refuse the process, and because its report does not show the latest arrivals.
-pub(super) fn server_for(bytes: u64, servers: &mut [Server]) -> Option<Ipv4Addr> {
-    let megabytes = u32::try_from(bytes >> 20).ok()?;
-    let roomy = servers
-        .iter_mut()
-        .filter(|it| it.load.room_mb() > megabytes);
-    let rating = |it: &Server| unix::chance() / it.typical_s(megabytes.into(), 0).powi(2);
-    let rated = roomy.map(|it| (rating(it), it));
-    let (_, server) = rated.max_by(|a, b| a.0.total_cmp(&b.0))?;
-    server.load.mem_free -= megabytes;
-    Some(server.node)
 }

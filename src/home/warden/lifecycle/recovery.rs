@@ -12,7 +12,7 @@ use crate::home::warden::losses::Command;
 use crate::home::warden::memory::Journals;
 use crate::home::warden::migration::MoverId;
 use crate::home::warden::outage::tell_user;
-use crate::home::warden::placement::recovery::{Cluster, Failure, GiveUp, Loss};
+use crate::home::warden::placement::recovery::{Failure, GiveUp, Loss};
 use crate::image::format::error::ImageError;
 use crate::sys::ids::Pid;
 use crate::sys::ptrace::exit_trap;
@@ -88,12 +88,9 @@ impl Warden {
             true => free_bytes(pid) >> 20,
             false => home_room_mb(pid),
         };
-        let cluster = Cluster {
-            home: self.home(),
-            home_room_mb: room_mb.min(self.memory.unused_share(&self.tree) >> 20),
-            servers: &nodes::candidates(),
-        };
-        match self.recoveries.next(pid, &cluster, now)? {
+        let room_mb = room_mb.min(self.memory.unused_share(&self.tree) >> 20);
+        let mut chooser = nodes::chooser(self.home());
+        match (self.recoveries).next(pid, room_mb, |it| chooser.choose(it), now)? {
             None if has_termination_request(pid) => Err(GiveUp::Cancelled),
             None => Ok(None),
             choice => self.check_followers(pid).map(|()| choice),

@@ -3,7 +3,7 @@
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use super::memory::{Displace, server_for};
+use super::memory::Displace;
 use crate::config;
 use crate::home::warden::Warden;
 use crate::home::warden::link::nodes;
@@ -22,6 +22,7 @@ use crate::wire::frame::write_frame;
 use crate::wire::hints;
 use crate::wire::node::Verdict;
 use crate::wire::offer::ReturnTerms;
+use crate::wire::refuge::{self, Nodes};
 
 /// Less memory is worth neither a measurement nor a migration. The mover checks in any case.
 pub(super) const SMALL: u64 = 8 << 20;
@@ -327,9 +328,10 @@ impl Warden {
         let Some(process) = self.tree.get(pid).filter(|it| !it.has_request()) else {
             return true;
         };
-        let mut servers = nodes::candidates();
-        servers.retain(|it| Some(it.node) != process.node());
-        let server = server_for(demand.largest(), &mut servers);
+        let server = nodes::chooser(self.home()).choose(&refuge::Request {
+            nodes: Nodes::Except(Vec::from_iter(process.node())),
+            ..refuge::Request::new(pid, demand.largest().div_ceil(1 << 20))
+        });
         if let Some(node) = server {
             self.submit(pid, Request::queued(Target::Node(node)));
         }

@@ -1,12 +1,10 @@
 //! Queries about nodes. Each uses its own connection to mosd.
 
-use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, Seek, Write};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use crate::balance::Server;
 use crate::config::Hosts;
 use crate::config::{Named, Paths, UserView};
 use crate::link::control;
@@ -15,6 +13,7 @@ use crate::sys::{socket, unix};
 use crate::wire::client::Client;
 use crate::wire::control::{FromMosd, ToMosd};
 use crate::wire::load::Load;
+use crate::wire::refuge::{self, Chooser};
 
 /// The canonical address of a node, given its number or an address as an integer.
 pub fn resolve(number: u32) -> Option<Ipv4Addr> {
@@ -60,42 +59,18 @@ pub fn in_cluster(number: u32) -> bool {
 
 /// The other nodes of this cluster that accept guests.
 pub fn servers() -> io::Result<Vec<(Ipv4Addr, Load)>> {
-    ask_for_servers(&mut connect()?)
+    refuge::servers(&Paths::from_env())
 }
 
-/// The same with their links, for choosing among them. There are none if mosd does not answer.
-pub(crate) fn candidates() -> Vec<Server> {
-    let ask = |mut client| Ok((ask_for_servers(&mut client)?, client));
-    let Ok((servers, mut client)) = connect().and_then(ask) else {
-        return Vec::new();
-    };
-    // This comes last, because an older mosd closes the connection.
-    let links: HashMap<_, _> = client.links().into_iter().flatten().collect();
-    Vec::from_iter(servers.into_iter().map(|(node, load)| Server {
-        node,
-        load,
-        link: links.get(&node).copied(),
-    }))
+/// Has mosd choose nodes for the processes of `home`.
+pub(crate) fn chooser(home: Ipv4Addr) -> Chooser {
+    Chooser::new(Paths::from_env(), home)
 }
 
 fn connect() -> io::Result<Client> {
     let client = Client::connect(&Paths::from_env())?;
     client.set_timeout(Some(Duration::from_secs(2)))?;
     Ok(client)
-}
-
-fn ask_for_servers(client: &mut Client) -> io::Result<Vec<(Ipv4Addr, Load)>> {
-    let (FromMosd::Status { me, nodes, .. }, FromMosd::World { own, .. }) =
-        (client.ask(&ToMosd::Status)?, client.ask(&ToMosd::World)?)
-    else {
-        return Err(io::ErrorKind::InvalidData.into());
-    };
-    let others = nodes
-        .iter()
-        .filter(|it| it.name != me.name && it.is_in(&own));
-    Ok(others
-        .filter_map(|it| Some((it.name, it.load_if_available()?)))
-        .collect())
 }
 
 /// The pid of this node's mosd.

@@ -1,15 +1,14 @@
-//! Decides where a process resumes that has lost its host, and when to give it up. No I/O.
-//!
-//! Other nodes come before home, which may be much smaller than the node that was lost.
+//! Decides which nodes a process may resume on after it has lost its host, and when to give it up.
+//! mosd chooses among them. No I/O.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use crate::balance::Server;
 use crate::sys::ids::Pid;
 use crate::sys::outage::NETWORK_TIMEOUT;
 use crate::sys::timeout::scaled;
+use crate::wire::refuge::{Home, Nodes, Request};
 
 /// A process is recovered at most this often within [`LOSS_WINDOW`].
 const MAX_LOSSES: usize = 10;
@@ -19,7 +18,7 @@ const MAX_OOM_KILLS: u32 = 3;
 const MAX_FAILED_WRITES: u32 = 3;
 /// A recovery is given up after this many final failures, once they span the network timeout.
 const MAX_FAILURES: u32 = 10;
-/// How long load reports may miss a failure or a recovered process.
+/// How long load reports may miss a failure.
 const REPORT_DELAY: Duration = Duration::from_secs(15);
 /// The pause after every node has been tried.
 const RETRY: Duration = Duration::from_secs(2);
@@ -46,14 +45,6 @@ pub(crate) struct Failure {
     pub is_final: bool,
 }
 
-pub struct Cluster<'a> {
-    pub home: Ipv4Addr,
-    /// What a process may take there.
-    pub home_room_mb: u64,
-    /// The other nodes that accept guests.
-    pub servers: &'a [Server],
-}
-
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum GiveUp {
     #[error("it has been lost too often")]
@@ -78,8 +69,6 @@ pub struct Recoveries {
     pending: HashMap<Pid, Pending>,
     /// When each node last lost a process.
     failures: HashMap<Ipv4Addr, Instant>,
-    /// The node, size and time of recent attempts.
-    placed: HashMap<Pid, (Ipv4Addr, u64, Instant)>,
 }
 
 #[derive(Default)]
@@ -195,26 +184,19 @@ impl Recoveries {
         Ok(())
     }
 
-    /// The node for the next attempt, or `None` if the process must wait.
-    pub fn next(
+    /// The node for the next attempt, or `None` if the process must wait. It may take `home_room_mb`
+    /// at home.
+    pub(crate) fn next(
         &mut self,
         pid: Pid,
-        cluster: &Cluster,
+        home_room_mb: u64,
+        choose: impl FnOnce(&Request) -> Option<Ipv4Addr>,
         now: Instant,
     ) -> Result<Option<Ipv4Addr>, GiveUp> {
-        let is_pending = |pid: &Pid| self.pending.contains_key(pid);
-        self.placed
-            .retain(|other, it| *other != pid && (now - it.2 < REPORT_DELAY || is_pending(other)));
         self.failures.retain(|_, at| now - *at < REPORT_DELAY);
-        let choice = self
-            .pending
-            .get(&pid)
-            .and_then(|it| self.choose(it, cluster));
+        let choice = self.request(pid, home_room_mb).and_then(|it| choose(&it));
         match (self.pending.get_mut(&pid), choice) {
-            (Some(pending), Some(node)) => {
-                pending.tried.push(node);
-                self.placed.insert(pid, (node, pending.loss.needs_mb, now));
-            }
+            (Some(pending), Some(node)) => pending.tried.push(node),
             (Some(pending), None) if now >= pending.deadline => {
                 let no_node = GiveUp::NoNode(pending.loss.needs_mb);
                 return Err(pending.failure.clone().map_or(no_node, GiveUp::Failed));
@@ -227,37 +209,20 @@ impl Recoveries {
         Ok(choice)
     }
 
-    fn choose(&self, pending: &Pending, cluster: &Cluster) -> Option<Ipv4Addr> {
+    fn request(&self, pid: Pid, room_mb: u64) -> Option<Request> {
+        let pending = self.pending.get(&pid)?;
         let loss = pending.loss;
-        let placed = |node| {
-            self.placed
-                .values()
-                .filter(move |it| it.0 == node)
-                .map(|it| it.1)
+        let home = Home {
+            room_mb,
+            is_preferred: pending.prefers_home,
+            exhausted: loss.node.filter(|_| loss.is_out_of_memory),
         };
-        let suits = |node, room_mb| {
-            !pending.tried.contains(&node) && placed(node).sum::<u64>() + loss.needs_mb <= room_mb
-        };
-        let best_server = |has_failed| {
-            let servers = cluster.servers.iter().filter(|it| {
-                self.failures.contains_key(&it.node) == has_failed
-                    && suits(it.node, it.load.room_mb().into())
-            });
-            let seconds = |it: &Server| it.typical_s(loss.needs_mb, placed(it.node).count());
-            let rated = servers.map(|it| (seconds(it), it.node));
-            rated.min_by(|a, b| a.0.total_cmp(&b.0)).map(|it| it.1)
-        };
-        // What has exhausted the memory of a server would exhaust that of a smaller home.
-        let is_smaller = |it: &Server| {
-            Some(it.node) == loss.node && u64::from(it.load.mem_total) < cluster.home_room_mb
-        };
-        let home = Some(cluster.home)
-            .filter(|home| suits(*home, cluster.home_room_mb))
-            .filter(|_| !loss.is_out_of_memory || cluster.servers.iter().any(is_smaller));
-        home.filter(|_| pending.prefers_home)
-            .or_else(|| best_server(false))
-            .or(home)
-            .or_else(|| best_server(true))
+        Some(Request {
+            nodes: Nodes::Except(pending.tried.clone()),
+            failed: self.failures.keys().copied().collect(),
+            home: (home.exhausted.is_some() == loss.is_out_of_memory).then_some(home),
+            ..Request::new(pid, loss.needs_mb)
+        })
     }
 
     /// The process runs again. Returns its loss, if it was being recovered.
@@ -268,14 +233,13 @@ impl Recoveries {
     pub fn forget(&mut self, pid: Pid) {
         self.histories.remove(&pid);
         self.pending.remove(&pid);
-        self.placed.remove(&pid);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::balance::Link;
+    use crate::balance::{Balancer, Costs, Link, Site};
     use crate::wire::load::Load;
 
     const TIMEOUT: Duration = Duration::from_secs(100);
@@ -292,36 +256,53 @@ mod tests {
     }
 
     /// It has room for two processes of the size of [`LOSS`].
-    fn server(number: u8) -> Server {
-        Server {
-            node: node(number),
-            load: Load {
-                speed: Load::STANDARD_SPEED,
-                cpus: 1,
-                mem_total: 1000,
-                mem_free: 900,
-                ..Load::default()
-            },
-            link: None,
+    fn server(number: u8) -> Site {
+        let load = Load {
+            speed: Load::STANDARD_SPEED,
+            cpus: 1,
+            mem_total: 1000,
+            mem_free: 900,
+            ..Load::default()
+        };
+        Site::new(node(number), &load)
+    }
+
+    /// A warden's recoveries and its mosd.
+    struct Job {
+        recoveries: Recoveries,
+        mosd: Balancer,
+        servers: Vec<Site>,
+        home_room_mb: u64,
+    }
+
+    impl Default for Job {
+        /// Home has room for one process.
+        fn default() -> Job {
+            Job {
+                recoveries: Recoveries::default(),
+                mosd: Balancer::new(Costs::default()),
+                servers: [2, 3, 4].map(server).into(),
+                home_room_mb: 500,
+            }
         }
     }
 
-    /// Home has room for one process.
-    fn next(recoveries: &mut Recoveries, pid: i32, now: Instant) -> Result<Option<u8>, GiveUp> {
-        let cluster = Cluster {
-            home: node(1),
-            home_room_mb: 500,
-            servers: &[2, 3, 4].map(server),
-        };
-        Ok(recoveries
-            .next(Pid(pid), &cluster, now)?
-            .map(|it| it.octets()[3]))
+    impl Job {
+        fn begin(&mut self, pid: i32, loss: Loss, now: Instant) {
+            self.recoveries.begin(Pid(pid), loss, now, TIMEOUT).unwrap();
+        }
+
+        fn next(&mut self, pid: i32, now: Instant) -> Result<Option<u8>, GiveUp> {
+            let choose = |it: &Request| self.mosd.refuge(node(1), it, &self.servers, 0);
+            let node = (self.recoveries).next(Pid(pid), self.home_room_mb, choose, now)?;
+            Ok(node.map(|it| it.octets()[3]))
+        }
     }
 
     fn attempts(loss: Loss) -> Vec<u8> {
-        let (mut recoveries, now) = (Recoveries::default(), Instant::now());
-        recoveries.begin(Pid(1), loss, now, TIMEOUT).unwrap();
-        std::iter::from_fn(|| next(&mut recoveries, 1, now).unwrap()).collect()
+        let (mut job, now) = (Job::default(), Instant::now());
+        job.begin(1, loss, now);
+        std::iter::from_fn(|| job.next(1, now).unwrap()).collect()
     }
 
     #[test]
@@ -345,17 +326,14 @@ mod tests {
 
     #[test]
     fn processes_are_spread_and_wait_for_memory() {
-        let (mut recoveries, now) = (Recoveries::default(), Instant::now());
+        let (mut job, now) = (Job::default(), Instant::now());
         let nodes = (1..=8).filter_map(|pid| {
-            recoveries.begin(Pid(pid), LOSS, now, TIMEOUT).unwrap();
-            next(&mut recoveries, pid, now).unwrap()
+            job.begin(pid, LOSS, now);
+            job.next(pid, now).unwrap()
         });
         assert_eq!(Vec::from_iter(nodes), [3, 4, 3, 4, 1, 2, 2]);
-        assert!(recoveries.is_paused(Pid(8), now));
-        assert_eq!(
-            next(&mut recoveries, 8, now + TIMEOUT),
-            Err(GiveUp::NoNode(400))
-        );
+        assert!(job.recoveries.is_paused(Pid(8), now));
+        assert_eq!(job.next(8, now + TIMEOUT), Err(GiveUp::NoNode(400)));
     }
 
     #[test]
@@ -364,18 +342,13 @@ mod tests {
             round_trip_s: 0.025,
             mb_per_s: 6.0,
         });
-        let cluster = Cluster {
-            home: node(1),
-            home_room_mb: 0,
-            servers: &[Server { link, ..server(3) }, server(4)],
-        };
         let nodes = |needs_mb| {
-            let (mut recoveries, now) = (Recoveries::default(), Instant::now());
-            [1, 2, 3].map(Pid).map(|pid| {
-                let loss = Loss { needs_mb, ..LOSS };
-                recoveries.begin(pid, loss, now, TIMEOUT).unwrap();
-                let node = recoveries.next(pid, &cluster, now).unwrap();
-                node.unwrap().octets()[3]
+            let (mut job, now) = (Job::default(), Instant::now());
+            (job.servers, job.home_room_mb) = ([3, 4].map(server).into(), 0);
+            job.mosd.links.set(node(3), link);
+            [1, 2, 3].map(|pid| {
+                job.begin(pid, Loss { needs_mb, ..LOSS }, now);
+                job.next(pid, now).unwrap().unwrap()
             })
         };
         assert_eq!(nodes(10), [4, 3, 4]);
@@ -385,21 +358,26 @@ mod tests {
 
     /// How long a recovery lasts if each attempt fails, and why it is given up.
     fn keep_failing(is_final_at_home: bool) -> (Duration, GiveUp) {
-        let (mut recoveries, start) = (Recoveries::default(), Instant::now());
-        recoveries.begin(Pid(1), LOSS, start, TIMEOUT).unwrap();
+        let (mut job, start) = (Job::default(), Instant::now());
+        job.begin(1, LOSS, start);
         let mut now = start;
         loop {
-            match next(&mut recoveries, 1, now) {
+            match job.next(1, now) {
                 Ok(Some(number)) => {
                     let failure = Failure {
                         node: node(number).to_string(),
                         why: "broken".to_owned(),
                         is_final: number == 1 && is_final_at_home,
                     };
-                    recoveries.on_failure(Pid(1), failure, now);
+                    job.recoveries.on_failure(Pid(1), failure, now);
                 }
                 Ok(None) => {
-                    assert!(recoveries.describe(Pid(1)).unwrap().ends_with(": broken"));
+                    assert!(
+                        job.recoveries
+                            .describe(Pid(1))
+                            .unwrap()
+                            .ends_with(": broken")
+                    );
                     now += RETRY;
                 }
                 Err(why) => return (now - start, why),
