@@ -26,7 +26,7 @@ pub struct Report {
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Usage {
-    /// Runnable processes, in hundredths.
+    /// The CPUs that its processes use or wait for, in hundredths.
     pub running: u32,
     pub room_mb: u32,
     /// The guests' memory. Pages that they share count for each.

@@ -10,6 +10,7 @@ use super::model::{Costs, Process, Site};
 use super::promises::{Answer, Ask, Promises};
 use super::sharing::Sharing;
 use super::stream::Stream;
+use super::weights::{ThreadUse, Weights};
 use crate::gossip::Time;
 use crate::wire::refusal::Retry;
 
@@ -85,6 +86,14 @@ struct Open {
     way: Option<f64>,
 }
 
+/// A node on which processes should not compute. Its load has been raised accordingly.
+#[derive(Clone, Copy)]
+pub(crate) struct LoginNode {
+    pub node: Ipv4Addr,
+    /// The most that one process is offered there, lest its many CPUs outweigh that load.
+    pub cpus: f64,
+}
+
 /// One node's policy.
 pub struct Balancer {
     costs: Costs,
@@ -103,6 +112,9 @@ pub struct Balancer {
     pub(crate) ledger: Ledger,
     pub(crate) returns: returning::Returns,
     stream: Stream,
+    pub(crate) weights: Weights,
+    /// An input, which the caller keeps current.
+    pub(crate) login: Option<LoginNode>,
     /// An input, which the caller keeps current.
     pub(crate) sharing: Sharing,
     /// [`ANSWER_WAIT`], unless the caller changes it.
@@ -126,6 +138,8 @@ impl Balancer {
             ledger: Ledger::default(),
             returns: returning::Returns::default(),
             stream: Stream::default(),
+            weights: Weights::default(),
+            login: None,
             sharing: Sharing::default(),
             answer_wait: ANSWER_WAIT,
             last: 0,
@@ -160,10 +174,33 @@ impl Balancer {
     pub fn expected(&self, here: &Site) -> Site {
         let mut place = self.promises.upon(here);
         for (demand, memory, _) in self.leaving.values() {
-            place.running = (place.running - demand).max(0.0);
+            place.running = (place.running - demand.min(here.cpus)).max(0.0);
             place.mem_free += memory;
         }
         place
+    }
+
+    /// Takes what this node's processes want on `node`, and returns the part of their further threads
+    /// that counts. `limit` is the sum of the counts of the jobs that have workers.
+    pub(crate) fn on_threads(
+        &mut self,
+        node: Ipv4Addr,
+        used: ThreadUse,
+        limit: Option<f64>,
+        now: Time,
+    ) -> f64 {
+        (self.weights).on_query((node, used), limit, self.ledger.active_workers(), now)
+    }
+
+    /// The CPUs of `site` that a process is offered.
+    fn threads_on(&self, process: &Process, site: &Site) -> f64 {
+        let login = self.login.filter(|it| it.node == site.node);
+        (process.load_on(site)).min(login.map_or(f64::INFINITY, |it| it.cpus))
+    }
+
+    /// Turns an offer to a process with one thread into one to `process`.
+    fn offer_to(&self, process: &Process, offer: &Offer) -> Offer {
+        offer.with_threads(self.threads_on(process, &offer.site))
     }
 
     fn ask(
@@ -188,7 +225,7 @@ impl Balancer {
             to: place.node,
             ask: Ask {
                 id: self.last,
-                demand: (process.demand * 1000.0) as u16,
+                demand: (self.threads_on(process, place) * 1000.0) as u16,
                 memory: process.size().ceil() as u32,
                 start: matches!(what, Subject::Start(_)) && !process.is_young(),
                 home: process.home,
@@ -214,7 +251,7 @@ impl Balancer {
         let observed = self.links.observed.get(&process.id).and_then(|it| it.work);
         let costs = self.links.costs_for(process, (here, node), self.costs);
         let plan = Plan::new(step, observed.unwrap_or_else(|| work_of(process)), costs);
-        estimate(&sent, &plan, at, home)
+        estimate(&sent, &plan, &self.offer_to(process, at), home)
     }
 
     /// As far as is known, the process may go to that node, and there is room.

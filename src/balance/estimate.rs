@@ -16,6 +16,8 @@ const SWAPPING: f64 = 0.1;
 #[derive(Clone, Copy)]
 pub(super) struct Offer {
     pub site: Site,
+    /// The CPUs that the process would use. The speeds are those of each.
+    threads: f64,
     own: f64,
     /// The speed that counts, which may be lower than `own`.
     rated: f64,
@@ -27,6 +29,7 @@ impl Offer {
         let (site, own) = (*site, site.rate(1.0));
         Offer {
             site,
+            threads: 1.0,
             own,
             rated: own,
         }
@@ -37,6 +40,19 @@ impl Offer {
         Offer {
             rated: site.worth(0.0),
             ..Offer::effective(site)
+        }
+    }
+
+    /// The marginal offer to a process that would use `threads` of the node's CPUs.
+    pub fn with_threads(&self, threads: f64) -> Offer {
+        match threads > 1.0 {
+            true => Offer {
+                site: self.site,
+                threads,
+                own: self.site.rate(threads),
+                rated: self.site.worth_of_each(threads, 0.0),
+            },
+            false => *self,
         }
     }
 
@@ -137,7 +153,7 @@ pub(super) fn estimate(process: &Process, plan: &Plan, at: &Offer, home: &Offer)
         Step::Migrate => costs.of_moving(process.memory),
     };
     let memory = if is_swapping(site) { SWAPPING } else { 1.0 };
-    let cpu_s = plan.work / (at.rated * memory * process.abroad(site));
+    let cpu_s = plan.work / (at.threads * at.rated * memory * process.abroad(site));
     let mut io_s = 0.0;
     if site.node != process.home {
         let (calls, megabytes) = (plan.work * process.calls, plan.work * process.call_mb);

@@ -17,14 +17,16 @@ mod pools;
 mod promises;
 mod sharing;
 mod stream;
+mod weights;
 
 pub use balancer::{Asking, Balancer, Choice, Granted, Subject};
-pub(crate) use balancer::{Interest, Stake};
+pub(crate) use balancer::{Interest, LoginNode, Stake};
 pub use freezing::{Candidate, FreezeOrder, FreezeRules, Freezer};
 pub(crate) use links::{Link, Links, Observed};
 pub use model::{Bound, Costs, Process, Site};
 pub use promises::{Answer, Ask, Bargain, VALID as RESERVATION_MS};
 pub(crate) use sharing::{Group, Sharing};
+pub(crate) use weights::ThreadUse;
 
 /// Milliseconds, as in `gossip`.
 pub use crate::gossip::Time;

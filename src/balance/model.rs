@@ -52,7 +52,7 @@ pub struct Site {
     /// Of one processor; 1 is standard.
     pub speed: f64,
     pub cpus: f64,
-    /// Processes that compute there.
+    /// The CPUs that its processes use or wait for.
     pub running: f64,
     pub mem_total: f64,
     pub mem_free: f64,
@@ -106,6 +106,11 @@ impl Site {
     /// the rate of a process alone that would add as much. It is the full speed while there are idle processors, and about a
     /// third of what each gets when there are none. `more` are to be added before it.
     pub fn worth(&self, more: f64) -> f64 {
+        self.worth_of_each(1.0, more)
+    }
+
+    /// The same for each of the `threads` of one process.
+    pub(super) fn worth_of_each(&self, threads: f64, more: f64) -> f64 {
         let sum = |count: f64| {
             if count > self.cpus {
                 count * (self.cpus / count).ln()
@@ -114,7 +119,7 @@ impl Site {
             }
         };
         let count = self.running + more;
-        self.speed * (sum(count + 1.0) - sum(count)).exp()
+        self.speed * ((sum(count + threads) - sum(count)) / threads).exp()
     }
 
     /// A process that is so bound can be here, as far as is known.
@@ -133,7 +138,7 @@ impl Site {
 
     /// One more process that computes so much of its time has none frozen.
     pub fn below_mark(&self, demand: f64) -> bool {
-        self.running + demand <= self.most
+        self.running + demand.min(self.cpus) <= self.most
     }
 }
 
@@ -147,7 +152,7 @@ pub struct Process {
     pub cluster: u16,
     /// Standard processor seconds that it has used.
     pub used: f64,
-    /// Share of its time that it computes or wants to.
+    /// The CPUs that its threads use or wait for.
     pub demand: f64,
     pub memory: f64,
     /// Memory that it will need, if it was said.
@@ -198,6 +203,11 @@ impl Process {
             bound: None,
             work: None,
         }
+    }
+
+    /// What it adds to the load of a node, of which it can use no more than all.
+    pub(crate) fn load_on(&self, site: &Site) -> f64 {
+        self.demand.min(site.cpus)
     }
 
     /// Work that is left, as expected: as much as was done.

@@ -18,7 +18,7 @@ const MAX_PROMISES: usize = 256;
 pub struct Ask {
     /// The asker's number for it.
     pub id: u32,
-    /// Share of its time that the process computes, in thousandths.
+    /// The CPUs that the process uses or waits for, in thousandths.
     pub demand: u16,
     /// Megabytes.
     pub memory: u32,
@@ -68,7 +68,7 @@ impl Promises {
     pub fn upon(&self, here: &Site) -> Site {
         let mut place = *here;
         for promise in &self.0 {
-            place.running += f64::from(promise.ask.demand) / 1000.0;
+            place.running += (f64::from(promise.ask.demand) / 1000.0).min(here.cpus);
             place.mem_free -= f64::from(promise.ask.memory);
         }
         place
@@ -89,7 +89,10 @@ impl Promises {
         let offer = if ask.start {
             place.rate(1.0)
         } else {
-            place.worth(0.0)
+            place.worth_of_each(
+                (f64::from(ask.demand) / 1000.0).min(place.cpus).max(1.0),
+                0.0,
+            )
         };
         let good = offer * 1000.0 >= f64::from(ask.worth);
         let yes = !place.blocked && fits && good && self.0.len() < MAX_PROMISES;

@@ -98,6 +98,8 @@ pub(crate) struct Worker {
 impl Worker {
     /// The most memory that a worker is assumed to need, until its size is known.
     pub(crate) const ASSUMED_MB: u32 = 512;
+    /// Holds the count of `mosrun --workers`.
+    pub(crate) const COUNT_VARIABLE: &str = "MOS_WORKERS";
     const LASTING: u64 = 1 << 62;
     const MAX_MB: u32 = (1 << 22) - 1;
 

@@ -51,6 +51,7 @@ mod old_kernel;
 mod optimizations;
 mod own_writers;
 mod path_search;
+mod placement;
 mod places;
 mod playground;
 mod pool_queues;

@@ -51,7 +51,7 @@ pub struct Deadline {
 pub struct Node {
     pub id: u64,
     pub cpus: f64,
-    /// Its runnable processes.
+    /// The CPUs that its processes use or wait for.
     pub load: f64,
     pub deadline: Deadline,
     /// The time from its submission until it could be used. `None` if the user has started it.

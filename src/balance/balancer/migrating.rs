@@ -24,7 +24,7 @@ pub(super) const LEAST_DEMAND: f64 = 0.3;
 
 /// The nodes, as one round expects them after its decisions so far.
 pub(super) struct Round {
-    /// This node without the process in question.
+    /// This node without one process.
     pub here: Offer,
     pub others: Vec<Offer>,
 }
@@ -38,10 +38,16 @@ struct Gain {
 }
 
 impl Round {
+    /// This node without `process`.
+    pub fn without(&self, process: &Process) -> Offer {
+        without_further_threads(&self.here, process)
+    }
+
     fn home_of(&self, process: &Process) -> Offer {
-        let mut all = std::iter::once(&self.here).chain(&self.others);
+        let here = self.without(process);
+        let mut all = std::iter::once(&here).chain(&self.others);
         let home = all.find(|it| it.site.node == process.home);
-        home.map_or_else(|| Offer::idle_like(&self.here.site), |it| *it)
+        home.map_or_else(|| Offer::idle_like(&here.site), |it| *it)
     }
 }
 
@@ -89,9 +95,9 @@ impl Balancer {
             let seconds = sent.memory / self.links.costs(target.node, self.costs).move_mb_per_s;
             self.transfers
                 .insert(process.id, seconds.max(MIN_TRANSFER_S));
-            target.running += process.demand;
+            target.running += process.load_on(&target);
             target.mem_free -= sent.size();
-            here.running -= process.demand;
+            here.running -= process.load_on(&here);
             here.mem_free += self.sharing.freed_by(process);
             (round.here, round.others[to]) = (without_one(&here), Offer::marginal(&target));
         }
@@ -166,11 +172,17 @@ impl Balancer {
         let [staying, going] =
             [here.node, node].map(|at| self.links.costs_for(process, (here.node, at), self.costs));
         let observed = self.links.observed.get(&process.id);
-        let stay = self.time_on(process, (here.node, Step::Stay), &round.here, home);
+        let stay = self.time_on(
+            process,
+            (here.node, Step::Stay),
+            &round.without(process),
+            home,
+        );
         let mut go = self.time_on(process, (here.node, Step::Migrate), target, home);
         // Only what a slower link adds to the backlog counts: `MAX_BACKLOG_S` bounds the rest.
         go.pause_s += backlog_s * (1.0 - going.move_mb_per_s / self.costs.move_mb_per_s).max(0.0);
         let seconds = stay.total_s() - go.total_s();
+        let target = &self.offer_to(process, target);
         let gain = if is_swapping(here) {
             // Whatever it gains itself, the others gain.
             (go.cpu_s * BETTER <= stay.cpu_s).then(|| Gain {
@@ -201,4 +213,15 @@ pub(super) fn without_one(site: &Site) -> Offer {
         running: site.running - 1.0,
         ..*site
     })
+}
+
+/// Takes the result of [`without_one`].
+pub(super) fn without_further_threads(here: &Offer, process: &Process) -> Offer {
+    match process.load_on(&here.site) - 1.0 {
+        further if further > 0.0 => Offer::marginal(&Site {
+            running: here.site.running - further,
+            ..here.site
+        }),
+        _ => *here,
+    }
 }

@@ -78,7 +78,8 @@ impl Balancer {
             };
             let mut home = round.others[at].site;
             let is_reserved = self.returns.reserved.contains_key(&process.id);
-            let Some((seconds, speed)) = self.spare_s(process, &round.here, &round.others[at])
+            let Some((seconds, speed)) =
+                self.spare_s(process, &round.without(process), &round.others[at])
             else {
                 continue;
             };
@@ -94,7 +95,7 @@ impl Balancer {
             if !is_reserved {
                 asking.push(self.ask(Subject::Move(process.id), &home, process, speed, now));
             }
-            home.running += process.demand;
+            home.running += process.load_on(&home);
             home.mem_free -= process.size();
             round.others[at] = Offer::marginal(&home);
         }
@@ -122,6 +123,7 @@ impl Balancer {
             && go.total_s() * BETTER < stay.total_s()
             && self.takes(&home.site, process);
         let seconds = (stay.total_s() - go.total_s()) / home.weight();
+        let home = &self.offer_to(process, home);
         gains.then(|| (seconds, go.least_speed(home, stay.total_s() / BETTER)))
     }
 }

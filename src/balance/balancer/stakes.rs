@@ -1,6 +1,6 @@
 //! What depends on the bandwidth of a link, which decides whether it is worth a test.
 
-use super::migrating::{LEAST_DEMAND, without_one};
+use super::migrating::{LEAST_DEMAND, without_further_threads, without_one};
 use super::{BETTER, Balancer};
 use crate::balance::estimate::{Offer, Step, is_swapping};
 use crate::balance::model::{Process, Site};
@@ -59,6 +59,7 @@ impl Balancer {
         if !(is_active || is_swapping(&here.site)) || !self.takes(&target.site, process) {
             return false;
         }
+        let here = &without_further_threads(here, process);
         let time_on = |at| self.time_on(process, (here.site.node, Step::Stay), at, at);
         let stay = time_on(here);
         // A third node is no closer to home.

@@ -1,6 +1,7 @@
 mod links;
 mod pools;
 mod refuge;
+mod threads;
 mod workers;
 
 use super::*;

@@ -83,6 +83,10 @@ impl Ledger {
         census
     }
 
+    pub(in crate::balance) fn active_workers(&self) -> impl Iterator<Item = (Ipv4Addr, f64)> {
+        (self.accounts.keys()).map(|node| (*node, self.census(*node).active))
+    }
+
     /// The room that a node would have without its workers.
     pub(in crate::balance) fn capacity_mb(&mut self, site: &Site) -> f64 {
         let account = self.accounts.entry(site.node).or_default();

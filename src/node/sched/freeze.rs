@@ -89,7 +89,7 @@ impl Scheduler {
                 id: it.pid as u64,
                 frozen: is_waiting(it),
                 freezable: it.freezable,
-                demand: demand(Pid(it.pid)),
+                demand: demand(Pid(it.pid)).min(site.cpus),
             })
             .collect();
         let (unit, time) = (unit(&policy, site), self.time(now));
@@ -116,7 +116,7 @@ impl Scheduler {
         while site.running - removed > site.most
             && let Some((host, guest)) = guests.pop()
         {
-            removed += guest.demand;
+            removed += guest.load_on(site);
             self.send(Message::new(host, FromMosd::Evacuate));
         }
         removed

@@ -25,8 +25,8 @@ impl Scheduler {
     /// Samples the machine. Call this once per gossip interval.
     pub fn sample_machine(&mut self) {
         if self.has_recovered() {
-            self.meter
-                .sample(self.workload.running(), self.used_memory());
+            let threads = self.workload.running() + self.workload.profiles().uncounted();
+            self.meter.sample(threads, self.used_memory());
         }
     }
 
@@ -89,7 +89,7 @@ impl Scheduler {
             .filter(|it| {
                 it.cluster != 0 && Origin::of(config, it.home).priority() > origin.priority()
             })
-            .map(|it| it.demand)
+            .map(|it| it.demand.min(self.meter.cpus()))
             .sum()
     }
 
@@ -132,6 +132,7 @@ impl Scheduler {
             let own = Site::new(cluster.address(), &self.meter.load(self.workload.running()));
             let expected = sites.iter().map(|it| self.balancer.ledger.expected(it));
             self.login.observe(expected.chain([own]));
+            self.balancer.login = self.login.describe();
             sites.iter_mut().for_each(|it| self.login.adjust(it));
         }
         sites

@@ -5,7 +5,7 @@
 
 use std::net::Ipv4Addr;
 
-use crate::balance::Site;
+use crate::balance::{LoginNode, Site};
 use crate::config::{Paths, joining};
 
 /// How many times slower it appears than the busiest server.
@@ -15,6 +15,8 @@ pub struct Login {
     node: Option<Ipv4Addr>,
     /// The most runnable processes per CPU on a server.
     server_load: f64,
+    /// The most CPUs of a server.
+    server_cpus: f64,
 }
 
 impl Login {
@@ -22,6 +24,7 @@ impl Login {
         Login {
             node: joining::planned_cpus(paths).map(|_| joining::HOME),
             server_load: 0.0,
+            server_cpus: 1.0,
         }
     }
 
@@ -34,8 +37,16 @@ impl Login {
     }
 
     pub fn observe(&mut self, sites: impl Iterator<Item = Site>) {
-        let servers = sites.filter(|it| !self.is(it.node));
-        self.server_load = servers.map(|it| it.running / it.cpus).fold(0.0, f64::max);
+        (self.server_load, self.server_cpus) = (0.0, 1.0);
+        for server in sites.filter(|it| Some(it.node) != self.node) {
+            self.server_load = self.server_load.max(server.running / server.cpus);
+            self.server_cpus = self.server_cpus.max(server.cpus);
+        }
+    }
+
+    pub(super) fn describe(&self) -> Option<LoginNode> {
+        let cpus = self.server_cpus;
+        self.node.map(|node| LoginNode { node, cpus })
     }
 
     pub fn adjust(&self, site: &mut Site) {

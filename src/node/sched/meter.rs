@@ -45,7 +45,7 @@ impl Meter {
         self.managed_only || self.share.is_some()
     }
 
-    /// Samples the machine, given the number of runnable managed processes and their memory.
+    /// Samples the machine, given the runnable threads of managed processes and their memory.
     pub fn sample(&mut self, managed: f64, megabytes: f64) {
         self.sample_memory(megabytes);
         if !self.managed_only {
@@ -70,6 +70,10 @@ impl Meter {
             self.memory.total = total;
             self.memory.available = (f64::from(total) - megabytes).max(0.0) as u32;
         }
+    }
+
+    pub fn cpus(&self) -> f64 {
+        self.cpus.count().max(1).into()
     }
 
     /// The node's memory in MB.

@@ -13,12 +13,14 @@ mod halves;
 mod load;
 mod login;
 mod meter;
+mod notes;
 mod placement;
 mod probes;
 mod profiles;
 mod refuge;
 mod traffic;
 mod trials;
+mod weights;
 mod workers;
 mod workload;
 
@@ -46,10 +48,12 @@ use fresh_loads::FreshLoads;
 use halves::HubNote;
 use login::Login;
 use meter::Meter;
+use notes::PeerNote;
 use placement::Placements;
 use probes::Probes;
 use traffic::Traffic;
 use trials::Trials;
+use weights::PoolSizes;
 use workers::Workers;
 use workload::Workload;
 
@@ -74,6 +78,7 @@ pub enum Action {
     Gossip(Ipv4Addr, Bargain),
     /// Sends a query to a hub, or a hub's reply.
     Hub(Ipv4Addr, HubNote),
+    Note(Ipv4Addr, PeerNote),
 }
 
 pub struct Scheduler {
@@ -88,6 +93,7 @@ pub struct Scheduler {
     features: CpuFeatures,
     workload: Workload,
     workers: Workers,
+    pool_sizes: PoolSizes,
     placements: Placements,
     freezing: Freezing,
     started: Instant,
@@ -126,6 +132,7 @@ impl Scheduler {
             features: CpuFeatures::new(config),
             workload: Workload::default(),
             workers: Workers::default(),
+            pool_sizes: PoolSizes::default(),
             placements: Placements::default(),
             freezing: Freezing::default(),
             started: now,
@@ -184,6 +191,7 @@ impl Scheduler {
     pub fn on_disconnect(&mut self, client: ClientId, role: Role) {
         self.workload.on_disconnect(client, role);
         self.placements.on_disconnect(client);
+        self.pool_sizes.forget(client);
     }
 
     pub fn next_deadline(&self) -> Instant {
@@ -282,6 +290,7 @@ impl Scheduler {
                 processes.insert(Pid(sample.pid), (owner, it));
             }
         }
+        self.weigh(site.node, processes.values_mut().map(|(_, it)| it), now);
         let sampled = processes.values_mut().map(|(_, it)| it);
         self.traffic
             .end_round(sampled, &site, &mut self.balancer.links);
@@ -393,7 +402,10 @@ impl Scheduler {
             }
             Ok(Bargain::Answer(answer)) => self.on_answer(cx, from, &answer, now),
             // Of any other note, the sender has another version, and will try other nodes.
-            Err(_) => self.on_hub_note(cx.cluster, note, now),
+            Err(_) => match PeerNote::decode(&note.bytes) {
+                Some(note) => self.on_peer_note(from, note, now),
+                None => self.on_hub_note(cx.cluster, note, now),
+            },
         }
         self.take_actions()
     }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::balance::{Bound, Process};
 use crate::sys::ids::Pid;
+use crate::sys::run_times::{Activity, OtherThreads};
 use crate::sys::{process, procfs, tracked};
 use crate::wire::control::Weighed;
 
@@ -19,6 +20,8 @@ const RETAINED_CPU_SECONDS: f64 = 2.0 * MIN_CPU_SECONDS;
 const BUSY_WAKEUPS: f64 = 10.0;
 /// A process that does not run is still sampled this often: its memory may be swapped out.
 const IDLE_INTERVAL: Duration = Duration::from_secs(120);
+/// Threads that add less than this to a whole number of CPUs only assist the others.
+const MINOR_DEMAND: f64 = 0.25;
 const NEGLIGIBLE_DEMAND: f64 = 1e-4;
 const PAGE_MB: f64 = 4096.0 / 1_048_576.0;
 
@@ -29,14 +32,21 @@ struct Profile {
     since: Instant,
     at: Instant,
     ran: u64,
+    /// Of its first thread.
     waited: u64,
+    /// The part of `ran` that is of other threads, and what those have done since the last sample.
+    others_ran: u64,
+    others: Activity,
     /// The number of timeslices, for a script that represents its commands.
     turns: u64,
     calls: u64,
     bytes: u64,
     /// A change of this counter resets the sums.
     cleared: u32,
+    /// The CPUs that its threads use or wait for.
     demand: f64,
+    /// How many of them, beyond the first, count as the node's load.
+    extra_load: f64,
     /// Decayed sums of syscalls, their bytes, and CPU seconds.
     decayed_calls: f64,
     decayed_bytes: f64,
@@ -49,24 +59,27 @@ struct Profile {
 }
 
 #[derive(Default)]
-pub struct Profiles(HashMap<Pid, Profile>);
+pub struct Profiles {
+    all: HashMap<Pid, Profile>,
+    threads: HashMap<Pid, OtherThreads>,
+}
 
 impl Profiles {
     /// Finds the idle processes that have run again.
     pub(crate) fn check_idle(&mut self, now: Instant) {
-        for (pid, it) in &mut self.0 {
+        for (pid, it) in &mut self.all {
             it.idle_until
                 .take_if(|until| now >= *until || tracked::cpu_ns(*pid) != it.clock);
         }
     }
 
     pub(crate) fn is_idle(&self, pid: Pid) -> bool {
-        self.0.get(&pid).is_some_and(|it| it.idle_until.is_some())
+        self.all.get(&pid).is_some_and(|it| it.idle_until.is_some())
     }
 
     /// Updates the given processes, forgets all others, and returns the new ones.
     pub fn measure(&mut self, samples: &[Weighed], now: Instant) -> Vec<Weighed> {
-        let before = std::mem::replace(&mut self.0, HashMap::with_capacity(samples.len()));
+        let before = std::mem::replace(&mut self.all, HashMap::with_capacity(samples.len()));
         let mut new = Vec::new();
         for sample in samples {
             let old = before.get(&Pid(sample.pid));
@@ -79,40 +92,59 @@ impl Profiles {
             if old.is_some_and(|old| old.clock.is_some() && old.clock == counted.clock) {
                 counted.idle_until.get_or_insert(now + IDLE_INTERVAL);
             }
+            if old.is_none() {
+                self.threads.remove(&Pid(sample.pid));
+            }
+            let interval = now.saturating_duration_since(old.map_or(now, |old| old.at));
+            let threads = self.threads.entry(Pid(sample.pid)).or_default();
+            counted.others = threads.measure(sample.pid, counted.others_ran, interval);
             new.extend(old.is_none().then_some(*sample));
             let profile = old.map_or(counted, |old| old.advanced(&counted, sample));
-            self.0.insert(Pid(sample.pid), profile);
+            self.all.insert(Pid(sample.pid), profile);
         }
+        self.threads.retain(|pid, _| self.all.contains_key(pid));
         new
     }
 
-    /// The summed CPU demand of the processes that still exist.
+    /// The summed load of the processes that still exist.
     pub fn running(&self) -> f64 {
         let live = self
-            .0
+            .all
             .iter()
             .filter(|(pid, it)| it.demand > NEGLIGIBLE_DEMAND && process::exists(pid.0));
-        live.map(|(_, profile)| profile.demand).sum()
+        live.map(|(_, profile)| profile.load()).sum()
     }
 
-    pub fn demand(&self, pid: Pid) -> f64 {
-        self.0.get(&pid).map_or(0.0, |it| it.demand)
+    /// The CPUs that threads want, and that [`Profiles::running`] omits.
+    pub fn uncounted(&self) -> f64 {
+        let omitted = |it: &Profile| (it.demand - it.load()).max(0.0);
+        self.all.values().map(omitted).sum()
+    }
+
+    pub fn load(&self, pid: Pid) -> f64 {
+        self.all.get(&pid).map_or(0.0, Profile::load)
+    }
+
+    pub fn set_load(&mut self, pid: Pid, cpus: f64) {
+        if let Some(profile) = self.all.get_mut(&pid) {
+            profile.extra_load = (cpus - 1.0).max(0.0);
+        }
     }
 
     pub fn forget(&mut self, pid: Pid) {
-        self.0.remove(&pid);
+        self.all.remove(&pid);
     }
 
     /// Assumes full CPU demand, whatever state the main thread was first seen in.
     pub fn mark_busy(&mut self, pid: Pid) {
-        if let Some(profile) = self.0.get_mut(&pid) {
+        if let Some(profile) = self.all.get_mut(&pid) {
             profile.demand = 1.0;
         }
     }
 
     /// The total resident memory in MB.
     pub fn memory(&self) -> f64 {
-        self.0.values().map(|profile| profile.memory).sum()
+        self.all.values().map(|profile| profile.memory).sum()
     }
 
     /// A process as the balancer sees it. `speed` is that of this node.
@@ -123,7 +155,7 @@ impl Profiles {
         speed: f64,
         now: Instant,
     ) -> Option<Process> {
-        let profile = self.0.get(&Pid(sample.pid))?;
+        let profile = self.all.get(&Pid(sample.pid))?;
         let counted = sample.count_calls && profile.decayed_ran > MIN_CPU_SECONDS;
         let rate = |sum: f64| {
             if counted {
@@ -137,7 +169,7 @@ impl Profiles {
             home: sample.home.unwrap_or(me),
             cluster: 0,
             used: profile.ran as f64 / 1e9 * speed,
-            demand: profile.demand,
+            demand: profile.cpus(),
             memory: profile.memory,
             needs: f64::from(sample.needmem),
             calls: rate(profile.decayed_calls),
@@ -164,6 +196,7 @@ fn read_counters(sample: &Weighed, now: Instant) -> Option<Profile> {
         Some(_) => (sample.calls, sample.bytes),
         None => procfs::transfers(sample.pid).unwrap_or_default(),
     };
+    let clock = tracked::cpu_ns(Pid(sample.pid));
     Some(Profile {
         start_time: stat.start_time,
         since: now,
@@ -171,6 +204,9 @@ fn read_counters(sample: &Weighed, now: Instant) -> Option<Profile> {
         // The scheduler statistics cover only the main thread.
         ran: ran.max(cpu),
         waited,
+        others_ran: clock.unwrap_or(cpu).saturating_sub(ran),
+        others: Activity::default(),
+        extra_load: 0.0,
         turns: sample
             .whole
             .then(|| procfs::turns(sample.pid).ok())
@@ -189,12 +225,21 @@ fn read_counters(sample: &Weighed, now: Instant) -> Option<Profile> {
         decayed_bytes: 0.0,
         decayed_ran: 0.0,
         memory: stat.rss_pages as f64 * PAGE_MB,
-        clock: tracked::cpu_ns(Pid(sample.pid)).filter(|_| stat.state != b'R'),
+        clock: clock.filter(|_| stat.state != b'R'),
         idle_until: None,
     })
 }
 
 impl Profile {
+    fn cpus(&self) -> f64 {
+        let whole = (self.demand + 1.0 - MINOR_DEMAND).floor();
+        self.demand.min(whole.max(1.0))
+    }
+
+    fn load(&self) -> f64 {
+        self.demand.min(1.0) + self.extra_load
+    }
+
     /// This profile, updated with newer counters.
     fn advanced(&self, now: &Profile, sample: &Weighed) -> Profile {
         let seconds = now
@@ -204,10 +249,12 @@ impl Profile {
             .max(1e-3);
         let ran = now.ran.saturating_sub(self.ran) as f64 / 1e9;
         let waited = now.waited.saturating_sub(self.waited) as f64 / 1e9;
-        let demand = match now.turns.saturating_sub(self.turns) as f64 >= BUSY_WAKEUPS * seconds {
+        let others = now.others;
+        let of_first = match now.turns.saturating_sub(self.turns) as f64 >= BUSY_WAKEUPS * seconds {
             true => 1.0,
-            false => ((ran + waited) / seconds).min(1.0),
+            false => ((ran + waited - others.ran.as_secs_f64()) / seconds).clamp(0.0, 1.0),
         };
+        let demand = of_first + (others.ran + others.waited).as_secs_f64() / seconds;
         // The first measurement replaces the initial assumption.
         let first = self.at == self.since;
         let weight = if first {
@@ -217,6 +264,7 @@ impl Profile {
         };
         let newer = Profile {
             since: self.since,
+            extra_load: self.extra_load,
             demand: self.demand + (demand - self.demand) * weight,
             ..*now
         };
@@ -264,6 +312,9 @@ mod tests {
             at,
             ran: 0,
             waited: 0,
+            others_ran: 0,
+            others: Activity::default(),
+            extra_load: 0.0,
             turns: 0,
             calls: 0,
             bytes: 0,
@@ -289,6 +340,30 @@ mod tests {
             profile(begin).advanced(&later, &sample(0)).demand
         };
         assert_eq!((demand(100), demand(4)), (1.0, 0.0));
+    }
+
+    #[test]
+    fn a_process_wants_the_cpus_that_its_threads_use_or_wait_for() {
+        let begin = Instant::now();
+        let cpus = |first: [u64; 2], others: [u64; 2]| {
+            let [ran, waited] = others.map(Duration::from_millis);
+            let later = Profile {
+                ran: (first[0] + others[0]) * 1_000_000,
+                waited: first[1] * 1_000_000,
+                others: Activity {
+                    ran,
+                    waited,
+                    ..Activity::default()
+                },
+                ..profile(begin + Duration::from_secs(1))
+            };
+            profile(begin).advanced(&later, &sample(0)).cpus()
+        };
+        assert_eq!(cpus([500, 500], [1500, 1500]), 4.0);
+        assert_eq!(cpus([0, 0], [250, 250]), 0.5);
+        // The kernel counts a wait when it ends.
+        assert_eq!(cpus([500, 1500], [0, 0]), 1.0);
+        assert_eq!(cpus([1000, 0], [100, 100]), 1.0);
     }
 
     #[test]

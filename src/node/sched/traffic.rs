@@ -173,7 +173,7 @@ impl Traffic {
         let waited_s = idle_s.min(MAX_SCALE * costs.forwarding_s(calls, shared_mb));
         let work = cpu.max(MIN_CPU_S) * here.speed;
         (process.calls, process.call_mb) = (calls / work, megabytes / work);
-        process.demand = (process.demand + waited_s / elapsed).min(1.0);
+        process.demand = (process.demand + waited_s / elapsed).min(process.demand.max(1.0));
         let predicted_s = costs.forwarding_s(calls, megabytes);
         let scale = if predicted_s > 0.0 {
             waited_s / predicted_s

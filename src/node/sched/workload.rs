@@ -46,7 +46,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// The CPU demand in processes. Unsampled ones count in full: short programs are never sampled.
+    /// The load in CPUs. Unsampled processes count as one: short programs are never sampled.
     pub fn running(&self) -> f64 {
         let local = self.new_local.keys().filter(|pid| process::exists(pid.0));
         self.profiles.running() + (local.count() + self.new_hosts.len()) as f64
@@ -54,6 +54,10 @@ impl Workload {
 
     pub fn profiles(&self) -> &Profiles {
         &self.profiles
+    }
+
+    pub fn set_load(&mut self, pid: Pid, cpus: f64) {
+        self.profiles.set_load(pid, cpus);
     }
 
     pub fn samples(&self) -> impl Iterator<Item = Sample> {
@@ -69,7 +73,7 @@ impl Workload {
         let sampled = self.samples().filter(|(owner, _)| *owner == warden);
         new.count() as f64
             + sampled
-                .map(|(_, it)| self.profiles.demand(Pid(it.pid)))
+                .map(|(_, it)| self.profiles.load(Pid(it.pid)))
                 .sum::<f64>()
     }
 

@@ -395,17 +395,16 @@ impl Server {
     /// Calls the scheduler and performs its actions.
     fn schedule(&mut self, call: impl FnOnce(&mut Scheduler, sched::Context) -> Vec<Action>) {
         for action in self.with_sched(call) {
-            match action {
-                Action::Send(message) => self.send(message),
-                Action::Gossip(node, note) => {
-                    let membership = self.cluster.membership_mut();
-                    membership.send_note(node, codec::encode(&note), Instant::now());
+            let (node, note) = match action {
+                Action::Send(message) => {
+                    self.send(message);
+                    continue;
                 }
-                Action::Hub(node, note) => {
-                    let membership = self.cluster.membership_mut();
-                    membership.send_note(node, note.encode(), Instant::now());
-                }
-            }
+                Action::Gossip(node, note) => (node, codec::encode(&note)),
+                Action::Hub(node, note) => (node, note.encode()),
+                Action::Note(node, note) => (node, note.encode()),
+            };
+            (self.cluster.membership_mut()).send_note(node, note, Instant::now());
         }
     }
 

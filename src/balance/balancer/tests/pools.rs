@@ -18,7 +18,7 @@ impl Balancer {
     }
 }
 
-fn wide(node: Ipv4Addr, cpus: f64, running: f64) -> Site {
+pub(super) fn wide(node: Ipv4Addr, cpus: f64, running: f64) -> Site {
     Site {
         cpus,
         ..place(node, running)

@@ -1,0 +1,32 @@
+//! What mosd measures of threads and memory, and where it sends processes for them.
+
+use crate::support::scripts;
+
+/// `resize N CPUS` restarts a node's mosd with that many CPUs.
+const PRELUDE: &str = concat!(
+    "data=",
+    env!("CARGO_MANIFEST_DIR"),
+    r#"/tests/data/placement
+    cd $MOSIX_ROOT
+    export XDG_CACHE_HOME=$PWD/cache
+    status() { mosctl status $1 --json | python3 -c "import json, sys; s = json.load(sys.stdin)['status']; assert $2"; }
+    resize() {
+        local file=$(mos at $1 sh -c 'echo $MOSIX_ROOT')/etc/mosix/var/mosd.pid total=$(($(mos nproc) - 1 + $2))
+        kill -INT $(cat $file); until_ok flock -n $file true
+        mos at $1 mosd --cpus $2 --no-balance || fail mosd
+        until_ok sh -c "[ \$(mos nproc) = $total ]"
+    }
+    "#
+);
+
+#[test]
+fn a_guest_counts_as_the_cpus_that_its_threads_want() {
+    let script = r#"
+        gcc -pthread -o threads $data/threads.c || fail gcc
+        resize 2 4
+        mosrun -L -2 ./threads & all=$!
+        until_ok status 2 "1.8 < s['load'] * s['cpus'] * s['speed'] / 10000 < 2.2"
+    "#;
+    let options = ["-n", "2", "--cpus", "0", "--no-balance"];
+    scripts::balanced(&options, &format!("{PRELUDE}{script}"));
+}
