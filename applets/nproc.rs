@@ -15,6 +15,7 @@ use crate::wire::client::Client;
 use crate::wire::control::{FromMosd, Nodes, ToMosd};
 use crate::wire::cpu::needs::{Limit, Needs};
 use crate::wire::load::Load;
+use crate::wire::refuge;
 
 pub fn command() -> Command {
     Command::new("nproc")
@@ -73,6 +74,15 @@ pub fn count(needs_mb: Option<u32>, portable: Option<bool>) -> io::Result<Cpus> 
         }
         Ok(joining::planned_cpus(&Paths::from_env()).map_or(cpus, |it| as_planned(cpus, it)))
     })
+}
+
+/// The most CPUs of a server, or of an allocation that is to come.
+pub fn largest_server() -> Option<u32> {
+    let paths = Paths::from_env();
+    let present = refuge::servers(&paths).unwrap_or_default().into_iter();
+    (present.map(|(_, load)| u32::from(load.cpus)))
+        .chain(joining::allocation_cpus(&paths))
+        .max()
 }
 
 /// Waits until Slurm has granted the first job of `mos up --sbatch`. A pool keeps its size for good.

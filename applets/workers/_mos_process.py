@@ -51,6 +51,22 @@ def role_of(process: "Any", queue: "Any") -> "Any":
     return hook.SPAWNED if queue._mos_is_lasting else None
 
 
+def pass_pool_size(process: "Any", supervisor: "Any") -> None:
+    """A worker needs it before its first import, since libraries read their thread counts as they load."""
+    threads = sys.modules.get("_mos_threads")
+    if threads and threads.server_cpus:
+        count = threads.workers_with(supervisor.growth.size if supervisor else 0)
+        process._mos_workers = starting.data["mos_workers"] = count
+        if isinstance(vars(process).get("env"), dict):  # loky
+            process.env = {**process.env, threads.POOL_WORKERS: str(count)}
+
+
+def enter_pool(count: "int | None") -> None:
+    threads = sys.modules.get("_mos_threads")
+    if threads and count is not None:
+        threads.enter_pool(count)
+
+
 def patch_process(cls: "Any") -> None:
     start, bootstrap = cls.start, cls._bootstrap
 
@@ -62,6 +78,8 @@ def patch_process(cls: "Any") -> None:
             self._mos_role = role
             hook.announce(hook.PARENT)
         supervisor = getattr(queue, "_mos_supervisor", None)
+        if queue:
+            pass_pool_size(self, supervisor)
         return supervisor.start(self, start) if supervisor else start(self)
 
     @functools.wraps(bootstrap)
@@ -75,6 +93,7 @@ def patch_process(cls: "Any") -> None:
         role = vars(self).get("_mos_role")
         # The warden ignores a worker's second announcement.
         hook.announce(hook.FORKED if role == hook.SPAWNED else role or hook.CHILD)
+        enter_pool(vars(self).get("_mos_workers"))
         try:
             if vars(self).get("_mos_channel"):
                 self._target = __import__("_mos_tasks").runner(self)
@@ -99,6 +118,7 @@ def patch_spawn(module: "Any") -> None:
             data["mos_environment"].restore()
             path = [it or data.get("orig_dir", it) for it in sys.path]
             data.update(dir=".", sys_argv=sys.argv, sys_path=path)
+        enter_pool(data.get("mos_workers"))
         effects = __import__("_mos_effects") if data.get("mos_is_watched") else None
         if effects:
             effects.watch_start(effects.retries_all)

@@ -1,6 +1,7 @@
 """Limits the compute threads of numerical libraries to one node's CPUs.
 
 All threads of a process run on one node, and these libraries' threads spin while they wait for each other.
+That node is home, except for the workers of a pool that leaves the servers enough CPUs.
 """
 
 import os
@@ -10,7 +11,7 @@ import _mos_counts as counts
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from types import ModuleType
     from typing import Any
 
@@ -27,6 +28,21 @@ VARIABLES = (
 )
 # With this prefix, a variable has the value from before the limit.
 REQUESTED = b"MOS_REQUESTED_"
+# In a worker and its commands: the size of its pool, times those of the pools around that.
+POOL_WORKERS = "MOS_POOL_WORKERS"
+# For a part of a library's name: its variables by precedence, and the names of its getters and setters.
+OPENMP = (b"OMP_NUM_THREADS",), ("omp_get_max_threads",), ("omp_set_num_threads",)
+OPENBLAS = [
+    f"{a}openblas_%s_num_threads{b}" for a in ("", "scipy_") for b in ("", "64_")
+]
+LIBRARIES: "dict[str, tuple[Sequence[bytes], Sequence[str], Sequence[str]]]" = {
+    **dict.fromkeys(["libgomp", "libiomp", "libomp"], OPENMP),
+    "openblas": (
+        (b"OPENBLAS_NUM_THREADS", b"GOTO_NUM_THREADS", b"OMP_NUM_THREADS"),
+        [it % "get" for it in OPENBLAS],
+        [it % "set" for it in OPENBLAS],
+    ),
+}
 # For each module, the functions that take a number of threads.
 SETTERS = {
     "blosc.toplevel": "set_nthreads",
@@ -43,22 +59,85 @@ SETTERS = {
 LIGHTGBM_NAMES = "n_jobs", "nthread", "nthreads", "num_thread", "num_threads"
 
 
-def limit(threads: "Any") -> "Any":
+def number(variable: str) -> int:
+    value = os.environ.get(variable, "")
+    return int(value) if value.isdecimal() else 0
+
+
+server_cpus, workers = number("MOS_SERVER_CPUS"), number(POOL_WORKERS)
+# For each variable, the value that the program has set, and the one that the C library has got.
+values: "dict[bytes, tuple[bytes, bytes]]" = {}
+has_called_setter = False
+
+
+def limit_to_home(threads: "Any") -> "Any":
     """Leaves anything but a large integer unchanged."""
     is_large = str(threads).isdecimal() and counts.is_cluster_sized(int(threads))
     return len(counts.home_cpus) if is_large else threads
 
 
-def limit_text(value: bytes) -> bytes:
-    """OMP_NUM_THREADS may be a list."""
+def limit(threads: "Any") -> "Any":
+    wanted = int(threads) if str(threads).isdecimal() else 0
+    fits = wanted <= server_cpus and 0 < workers * wanted <= counts.count
+    return threads if fits else limit_to_home(threads)
+
+
+def limit_text(value: bytes, rule: "Callable[[str], object]" = limit) -> bytes:
+    """OMP_NUM_THREADS may be a list, whose numbers multiply."""
     parts = os.fsdecode(value).split(",")
-    return os.fsencode(",".join(str(limit(it)) for it in parts))
+    rule = rule if len(parts) == 1 else limit_to_home
+    return os.fsencode(",".join(str(rule(it)) for it in parts))
+
+
+def limit_argument(threads: "Any") -> "Any":
+    global has_called_setter
+    has_called_setter = True
+    return limit(threads)
 
 
 def call_limited(
     original: "Callable[..., Any]", *args: object, **kwargs: object
 ) -> "Any":
-    return original(*map(limit, args), **{k: limit(it) for k, it in kwargs.items()})
+    named = {name: limit_argument(it) for name, it in kwargs.items()}
+    return original(*map(limit_argument, args), **named)
+
+
+def workers_with(pool_size: int) -> int:
+    """The value of `workers` for those of a new pool, or 0 if it is unknown."""
+    return pool_size * (workers if counts.is_in_worker() else 1)
+
+
+def enter_pool(count: int) -> None:
+    """Call in a new worker, with what workers_with() has returned in its parent."""
+    global workers
+    if not server_cpus:
+        return
+    workers, os.environ[POOL_WORKERS] = count, str(count)
+    current = {k: it for k, it in values.items() if os.environb.get(k) == it[0]}
+    changed = [name for name, it in current.items() if limit_text(it[0]) != it[1]]
+    for name in changed:
+        os.putenv(name, current[name][0])
+    if changed and not has_called_setter:
+        try:
+            resize_libraries({name: it[1] for name, it in current.items()})
+        except (AttributeError, ImportError, OSError, ValueError):
+            pass  # They keep the count that they have.
+
+
+def resize_libraries(before: "dict[bytes, bytes]") -> None:
+    """The libraries that the parent has loaded have read these values of the variables."""
+    with open("/proc/self/maps", errors="surrogateescape") as maps:
+        paths = {it[it.index("/") :].rstrip("\n") for it in maps if ".so" in it}
+    for path in paths:
+        for part, (variables, getters, setters) in LIBRARIES.items():
+            name = next((it for it in variables if it in before), None)
+            if name and part in os.path.basename(path):
+                ctypes = sys.modules["_mos_hook"].standard("ctypes")
+                library = ctypes.CDLL(path, os.RTLD_NOLOAD)
+                for getter, setter in zip(getters, setters):
+                    get = getattr(library, getter, None)
+                    if get and get() == int(before[name]):
+                        getattr(library, setter)(int(values[name][1]))
 
 
 def put_variable(
@@ -68,6 +147,7 @@ def put_variable(
     name, value = os.fsencode(name), os.fsencode(value)
     if name in VARIABLES:
         os.unsetenv(REQUESTED + name)
+        values[name] = value, limit_text(value)
         if limit_text(value) != value:
             original(name, limit_text(value))
             original(REQUESTED + name, value)
@@ -82,7 +162,8 @@ def patch_os(module: "ModuleType") -> None:
     for name in VARIABLES:
         value, requested = os.environb.get(name), os.environb.pop(REQUESTED + name, b"")
         if value:
-            os.environb[name] = requested if limit_text(requested) == value else value
+            is_limited = limit_text(requested, limit_to_home) == value
+            os.environb[name] = requested if is_limited else value
 
 
 def patch_setters(module: "ModuleType") -> None:
@@ -92,7 +173,7 @@ def patch_setters(module: "ModuleType") -> None:
 
 def patch_threadpoolctl(module: "ModuleType") -> None:
     def limited(method: "Callable[..., object]") -> "Callable[..., object]":
-        return lambda self, num_threads: method(self, limit(num_threads))
+        return lambda self, num_threads: method(self, limit_argument(num_threads))
 
     for cls in list(vars(module).values()):
         if isinstance(cls, type) and "set_num_threads" in vars(cls):

@@ -43,6 +43,10 @@ const GNU_PARALLEL: &str = "PARALLEL_CPUINFO";
 const LOCAL_COUNTS: &str = "MOS_LOCAL_COUNTS";
 /// The hook sets this in the workers of pools.
 const IN_WORKER: &str = "MOS_IN_WORKER";
+/// There it also sets this, to the size of the pool.
+const POOL_WORKERS: &str = "MOS_POOL_WORKERS";
+/// The most CPUs of a server, if that is more than home has for the job.
+const SERVER_CPUS: &str = "MOS_SERVER_CPUS";
 /// The affinity mask with which the job has started, as a list of numbers.
 const HOME_CPUS: &str = "MOS_HOME_CPUS";
 /// The default size of new pools. It exceeds the job's count if a notebook's cluster has grown.
@@ -81,7 +85,11 @@ impl Workers {
             capacity::raise_fd_limit(count.get());
             capacity::warn_unless_fitting(count.get());
             set_variable(IN_WORKER, None);
+            set_variable(POOL_WORKERS, None);
             let cpus = affinity::allowed().unwrap_or_default();
+            let largest = nproc::largest_server().filter(|it| *it as usize > cpus.len());
+            let largest = largest.map(|it| OsString::from(it.to_string()));
+            set_variable(SERVER_CPUS, largest.as_deref());
             let cpus = Vec::from_iter(cpus.iter().map(usize::to_string)).join(",");
             set_variable(HOME_CPUS, Some(cpus.as_ref()));
         }

@@ -37,6 +37,17 @@ pub(crate) fn planned_cpus(paths: &Paths) -> Option<u32> {
     read_table(&file(paths)).trim().parse().ok()
 }
 
+/// The manager writes the result of [`allocation_cpus`] here.
+pub(crate) fn allocation_file(paths: &Paths) -> PathBuf {
+    paths.var().join("up.cpus")
+}
+
+/// The CPUs of one allocation.
+pub(crate) fn allocation_cpus(paths: &Paths) -> Option<u32> {
+    planned_cpus(paths)?;
+    read_table(&allocation_file(paths)).trim().parse().ok()
+}
+
 /// What the manager of a kept cluster has to tell.
 pub(crate) fn status_file(paths: &Paths) -> PathBuf {
     paths.var().join("up.status")

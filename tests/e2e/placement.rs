@@ -30,3 +30,19 @@ fn a_guest_counts_as_the_cpus_that_its_threads_want() {
     let options = ["-n", "2", "--cpus", "0", "--no-balance"];
     scripts::balanced(&options, &format!("{PRELUDE}{script}"));
 }
+
+#[test]
+fn workers_keep_a_thread_count_that_fits_the_servers() {
+    let script = r#"
+        resize 2 4
+        job() { got=$(OMP_NUM_THREADS=4 taskset -c 0 mosrun --workers=8 "$@" 2>&1); }
+        job $(python) $data/thread_counts.py; [ "$got" = ok ] || fail "$got"
+        /usr/bin/python3 -c 'import joblib' || skip python3-joblib
+        job /usr/bin/python3 -c 'import ctypes, joblib
+threads = lambda: ctypes.CDLL("libgomp.so.1").omp_get_max_threads()
+print(joblib.Parallel(2)([joblib.delayed(threads)()]))'
+        [ "$got" = "[4]" ] || fail "$got"
+    "#;
+    let options = ["-n", "2", "--cpus", "0", "--no-balance"];
+    scripts::balanced(&options, &format!("{PRELUDE}{script}"));
+}

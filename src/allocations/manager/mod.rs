@@ -20,7 +20,7 @@ use super::policy::{self, Deadline, Limits, Policy, View};
 use super::program::Directory;
 use super::relay::{Relay, State};
 use super::waiting::{self, Demand, Server};
-use crate::config::{Paths, joining, save};
+use crate::config::{Paths, joining, read_table, save};
 pub use cluster::{Access, Cluster, FirstNode, Lack, Options, Submitter, Test};
 use jobs::Runner;
 pub use relayed::INTERRUPTED;
@@ -183,10 +183,16 @@ impl Manager {
     fn plan(&mut self, cpus: u32) {
         let jobs = self.options.jobs.or(self.jobs.as_ref().map(|_| 1));
         let planned = cpus.saturating_mul(jobs.unwrap_or(0).into());
-        if joining::planned_cpus(&self.paths) != Some(planned)
-            && let Err(error) = save(&joining::file(&self.paths), &format!("{planned}\n"), 0o644)
-        {
-            self.status.warn(&error.to_string());
+        let files = [
+            (joining::allocation_file(&self.paths), cpus),
+            (joining::file(&self.paths), planned),
+        ];
+        for (path, count) in files {
+            if read_table(&path).trim().parse() != Ok(count)
+                && let Err(error) = save(&path, &format!("{count}\n"), 0o644)
+            {
+                self.status.warn(&error.to_string());
+            }
         }
     }
 
