@@ -248,6 +248,11 @@ fn a_job_outlives_the_nodes_that_join() {
 }
 
 #[test]
+fn short_commands_and_threads_wait_for_a_node() {
+    expect_long("login", &[], &["short commands wait", "threads wait"]);
+}
+
+#[test]
 fn cpu_time_limits_are_enforced_and_named() {
     let lines = [
         "an inherited limit counts only the time at home",

@@ -4,6 +4,8 @@
 //!
 //! This runs on a thread of its own, because a freeze takes as long as the disk needs.
 
+mod jobs;
+mod local;
 mod orders;
 mod process;
 mod servers;
@@ -28,6 +30,8 @@ use crate::config::{Paths, joining};
 use crate::sys::unix::{self, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM};
 use crate::sys::{abi, procfs, room};
 use crate::wire::control::{Frozen, Place, ProcInfo, Target};
+use jobs::Jobs;
+use local::Local;
 use orders::{Failure, Order};
 use process::{Process, Wait};
 use servers::Thaws;
@@ -44,7 +48,7 @@ const REPORT_DELAY: Duration = Duration::from_secs(3);
 const SETTLE_TIME: Duration = Duration::from_secs(15);
 /// A process computes if it runs or is runnable for this part of the time.
 const BUSY: f64 = 0.5;
-/// How long it may do so here before it is frozen, and before it is reported.
+/// How long it, or its job, may do so here before it is frozen, and before it is reported.
 const FREEZE_AFTER: Duration = Duration::from_secs(3);
 const REPORT_AFTER: Duration = Duration::from_secs(20);
 /// The CPU time for which wardens keep a job's only process at home, because it may be about to
@@ -107,6 +111,7 @@ pub fn start(paths: &Paths, has_command: bool, events: Sender<Event>) -> io::Res
         thaw_lock: File::create(joining::thaw_lock(paths))?,
         space: Space::new(paths)?,
         turns: Turns::default(),
+        jobs: Jobs::default(),
         input: Arc::clone(&input),
         events,
         processes: BTreeMap::new(),
@@ -140,6 +145,7 @@ struct Waiting {
     thaw_lock: File,
     space: Space,
     turns: Turns,
+    jobs: Jobs,
     input: Arc<Mutex<Input>>,
     events: Sender<Event>,
     processes: BTreeMap<i32, Process>,
@@ -170,7 +176,7 @@ impl Waiting {
                 .list()
                 .map(|it| self.decide(&it, input))
                 .unwrap_or_default();
-            let pause = if orders.is_empty() {
+            let pause = if orders.iter().all(|it| it.is_tentative) {
                 self.interval()
             } else {
                 REPORT_DELAY
@@ -201,7 +207,7 @@ impl Waiting {
     }
 
     fn decide(&mut self, listed: &[ProcInfo], mut input: Input) -> Vec<Order> {
-        let (now, mut orders) = (Instant::now(), Vec::new());
+        let (now, mut local) = (Instant::now(), Vec::new());
         let (mut guests, mut frozen) = (Vec::new(), Vec::new());
         let before = std::mem::take(&mut self.demand);
         let is_alone = before.computing + before.frozen <= 1;
@@ -221,24 +227,19 @@ impl Waiting {
                     node,
                     stayed: now - since,
                 }));
-            } else if runs_here(info) && process.sample(pid, is_first, now).is_ok() {
-                self.demand.computing += usize::from(process.busy_since.is_some());
-                let megabytes = (procfs::own_bytes(pid).unwrap_or(0) >> 20) as u32 + 1;
-                if may_freeze
-                    && process.has_computed_for(FREEZE_AFTER)
-                    && input.must_wait(megabytes)
-                {
-                    orders.push(Order {
-                        pid,
-                        megabytes,
-                        targets: vec![FREEZE],
-                    });
-                } else if process.has_computed_for(REPORT_AFTER) {
-                    let why = reason(info, process);
-                    report(&mut self.reported, pid, "computes on this machine", why);
-                }
+            } else if runs_here(info)
+                && let Ok(sample) = process.sample(pid, now)
+            {
+                self.demand.computing += usize::from(sample.is_busy);
+                local.push(Local {
+                    info,
+                    sample,
+                    may_freeze,
+                    is_first,
+                });
             }
         }
+        let mut orders = self.decide_local(&local, &input, now);
         frozen.sort_unstable();
         self.turns.observe(&input.servers);
         let mut thaws = Thaws::new(&self.paths);
@@ -267,6 +268,7 @@ impl Waiting {
             pid,
             megabytes,
             targets: vec![Target::Continue],
+            is_tentative: false,
         };
         let is_signalled = pending_signals(pid) & URGENT != 0;
         if is_signalled {
@@ -303,6 +305,7 @@ impl Waiting {
                 pid,
                 megabytes: 0,
                 targets: vec![FREEZE],
+                is_tentative: false,
             }),
         };
         wait.has_turn |= order.is_some();
@@ -338,7 +341,10 @@ impl Waiting {
 
     fn on_result(&mut self, order: &Order, result: Result<(), Failure>) {
         let (pid, process) = (order.pid, self.processes.entry(order.pid).or_default());
-        (process.sample, process.busy_since) = (None, None);
+        if order.is_tentative && result.is_err() {
+            return;
+        }
+        process.forget_samples();
         let Err((target, why)) = result else {
             process.wait = (order.targets[0] == FREEZE).then(|| Wait::new(order.megabytes));
             return process.refusal = None;
@@ -392,16 +398,6 @@ fn room_mb() -> u32 {
 
 fn pending_signals(pid: i32) -> u64 {
     procfs::status(pid).map_or(0, |it| (it.shared_pending | it.pending) & !it.ignored)
-}
-
-fn reason(info: &ProcInfo, process: &Process) -> String {
-    let locked = info.locked.then(|| "it is locked (mosrun -L)".into());
-    let returned = (info.returns.as_ref()).map(|it| format!("it has had to return: {}", it.why));
-    (locked
-        .or(info.stays.clone())
-        .or(process.refusal.clone())
-        .or(returned))
-    .unwrap_or_else(|| "no node has room for it, or would run it faster".into())
 }
 
 /// Each reason is given once, for the first process that has it.

@@ -16,6 +16,8 @@ pub struct Order {
     pub pid: i32,
     pub megabytes: u32,
     pub targets: Vec<Target>,
+    /// The process may well end first, so a failure is not reported.
+    pub is_tentative: bool,
 }
 
 impl Order {

@@ -3,8 +3,10 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use super::jobs::{Job, Sample};
 use super::{BUSY, Input, SETTLE_TIME, SETUP, runs_here};
 use crate::sys::procfs;
+use crate::sys::run_times::OtherThreads;
 use crate::wire::control::{Frozen, Place, ProcInfo};
 use crate::wire::hints;
 
@@ -34,10 +36,21 @@ impl Wait {
     }
 }
 
+#[derive(Clone, Copy)]
+struct Counters {
+    at: Instant,
+    ran: Duration,
+    /// Of its first thread, for a CPU.
+    waited: Duration,
+    reaped: Duration,
+}
+
 #[derive(Default)]
 pub(super) struct Process {
-    /// The nanoseconds for which it has run or been runnable, and when they were read.
-    pub sample: Option<(u64, Instant)>,
+    counters: Option<Counters>,
+    threads: OtherThreads,
+    /// How long its job had computed here without a node when it began.
+    job_age: Option<Duration>,
     pub busy_since: Option<Instant>,
     pub away_since: Option<Instant>,
     /// Nothing computed when its node began to leave, so it needs no new one.
@@ -65,26 +78,47 @@ impl Process {
             self.is_idle = has_settled && input.has_work == Some(false);
         }
         if !runs_here(info) {
-            (self.sample, self.busy_since) = (None, None);
+            self.forget_samples();
         }
     }
 
-    /// `is_first`: it may leave but never has, and no other process needs a CPU.
-    pub fn sample(&mut self, pid: i32, is_first: bool, now: Instant) -> io::Result<()> {
+    pub fn forget_samples(&mut self) {
+        (self.counters, self.threads, self.busy_since) = Default::default();
+    }
+
+    pub fn sample(&mut self, pid: i32, now: Instant) -> io::Result<Sample> {
         let stat = procfs::stat(pid)?;
-        // The scheduler's statistics cover only the main thread.
-        let waited = procfs::schedule(pid).map_or(0, |it| it.1);
-        let wanted = stat.utime_ns + stat.stime_ns + waited;
-        let is_busy = match self.sample.replace((wanted, now)) {
-            Some((before, at)) => {
-                wanted.saturating_sub(before) as f64 >= BUSY * (now - at).as_nanos() as f64
-            }
-            None => stat.state == b'R',
+        let ran_ns = stat.utime_ns + stat.stime_ns;
+        let (first_ns, waited_ns) = procfs::schedule(pid).unwrap_or((ran_ns, 0));
+        let counters = Counters {
+            at: now,
+            ran: Duration::from_nanos(ran_ns),
+            waited: Duration::from_nanos(waited_ns),
+            reaped: Duration::from_nanos(stat.child_utime_ns + stat.child_stime_ns),
         };
-        let is_setup = is_first && Duration::from_nanos(stat.utime_ns + stat.stime_ns) < SETUP;
-        let since = self.busy_since.filter(|_| !is_setup).unwrap_or(now);
-        self.busy_since = is_busy.then_some(since);
-        Ok(())
+        let before = self.counters.replace(counters).unwrap_or(counters);
+        let (interval, ran) = (now - before.at, counters.ran.saturating_sub(before.ran));
+        let others = (self.threads).measure(pid, ran_ns.saturating_sub(first_ns), interval);
+        // Threads that wait for a lock in turn would add up to much more than they could use.
+        let waited = (counters.waited.saturating_sub(before.waited)).max(others.longest_wait);
+        let is_busy = match interval.is_zero() {
+            true => stat.state == b'R',
+            false => ran + waited >= interval.mul_f64(BUSY),
+        };
+        self.busy_since = is_busy.then(|| self.busy_since.unwrap_or(now));
+        Ok(Sample {
+            pid,
+            parent: stat.ppid,
+            is_busy,
+            ran,
+            reaped: counters.reaped.saturating_sub(before.reaped),
+        })
+    }
+
+    /// Whether it is still within the time that its job has to start workers.
+    pub fn is_setup(&mut self, job: Job) -> bool {
+        *self.job_age.get_or_insert(job.computed) < SETUP
+            && self.counters.is_some_and(|it| it.ran < SETUP)
     }
 
     pub fn has_computed_for(&self, time: Duration) -> bool {
