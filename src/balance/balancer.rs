@@ -14,6 +14,7 @@ use super::weights::{ThreadUse, Weights};
 use crate::gossip::Time;
 use crate::wire::refusal::Retry;
 
+mod growing;
 mod migrating;
 mod refuge;
 mod returning;
@@ -84,6 +85,8 @@ struct Open {
     until: Time,
     /// Of a young process: seconds for which it would be on its way.
     way: Option<f64>,
+    /// The process would not gain by the move, and may try another node after a refusal.
+    is_for_room: bool,
 }
 
 /// A node on which processes should not compute. Its load has been raised accordingly.
@@ -112,6 +115,7 @@ pub struct Balancer {
     pub(crate) ledger: Ledger,
     pub(crate) returns: returning::Returns,
     stream: Stream,
+    growth: growing::Growth,
     pub(crate) weights: Weights,
     /// An input, which the caller keeps current.
     pub(crate) login: Option<LoginNode>,
@@ -138,6 +142,7 @@ impl Balancer {
             ledger: Ledger::default(),
             returns: returning::Returns::default(),
             stream: Stream::default(),
+            growth: growing::Growth::default(),
             weights: Weights::default(),
             login: None,
             sharing: Sharing::default(),
@@ -220,6 +225,7 @@ impl Balancer {
             id: self.last,
             until: now + self.answer_wait,
             way: process.is_young().then(|| process.way(&self.costs)),
+            is_for_room: false,
         });
         Asking {
             to: place.node,
@@ -232,6 +238,15 @@ impl Balancer {
                 worth: (least_speed * 1000.0) as u32,
             },
         }
+    }
+
+    /// Asks for room at any speed.
+    fn ask_for_room(&mut self, place: &Site, process: &Process, now: Time) -> Asking {
+        let asking = self.ask(Subject::Move(process.id), place, process, 0.0, now);
+        if let Some(open) = self.asked.last_mut() {
+            open.is_for_room = true;
+        }
+        asking
     }
 
     /// The time that a process on the node `here` takes on `at`. Starts, migrations and evacuations compare these.
@@ -269,7 +284,17 @@ impl Balancer {
     pub fn asked(&mut self, from: Ipv4Addr, ask: &Ask, here: &Site, now: Time) -> Answer {
         let most = if self.unaware { 0.0 } else { here.most };
         // Those who are to leave are not gone yet: they may have to stay.
-        self.promises.asked(from, ask, &Site { most, ..*here }, now)
+        let mem_free = here.mem_free - self.growth_mb(here);
+        (self.promises).asked(
+            from,
+            ask,
+            &Site {
+                most,
+                mem_free,
+                ..*here
+            },
+            now,
+        )
     }
 
     /// Another node answers; `None` if nobody has asked it, or no longer waits.
@@ -284,6 +309,7 @@ impl Balancer {
             Subject::Move(_) if answer.yes => {
                 self.ledger.on_reply(from, Reply::new(answer, now + HEARD))
             }
+            Subject::Move(id) if open.is_for_room => self.ledger.on_refusal(id, from),
             Subject::Move(_) => {}
         }
         if let Some(seconds) = open.way.filter(|_| answer.yes) {

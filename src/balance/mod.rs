@@ -17,6 +17,7 @@ mod pools;
 mod promises;
 mod sharing;
 mod stream;
+mod trend;
 mod weights;
 
 pub use balancer::{Asking, Balancer, Choice, Granted, Subject};
@@ -26,6 +27,7 @@ pub(crate) use links::{Link, Links, Observed};
 pub use model::{Bound, Costs, Process, Site};
 pub use promises::{Answer, Ask, Bargain, VALID as RESERVATION_MS};
 pub(crate) use sharing::{Group, Sharing};
+pub(crate) use trend::Trend;
 pub(crate) use weights::ThreadUse;
 
 /// Milliseconds, as in `gossip`.

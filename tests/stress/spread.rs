@@ -81,6 +81,23 @@ fn a_node_without_memory_gives_away_the_process_that_suffices() {
 }
 
 #[test]
+fn a_growing_process_leaves_before_its_node_is_full() {
+    let script = r#"
+        cd $MOSIX_ROOT; mosctl stay
+        for i in 1 2; do mosrun -2 $(python) $leak & all="$all $!"; until_ok at_node $! 2; done
+        touch go
+        # Together they end below the size at which node 2 counts as out of memory.
+        one_has_left() { [ $(mos at 3 mosps -V | grep -c leak) = 1 ]; }
+        until_ok one_has_left
+    "#;
+    let leak = crate::support::source("placement/leak.py");
+    balanced(
+        &["-n", "3", "--memory", "50,380,1000"],
+        &format!("leak='{}'{script}", leak.display()),
+    );
+}
+
+#[test]
 fn forty_are_expelled_and_brought_back() {
     playground(
         3,

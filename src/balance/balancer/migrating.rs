@@ -16,7 +16,7 @@ const MIN_CONCURRENT: usize = 4;
 /// Bounds the time that one round takes from the event loop.
 const MAX_COMPARISONS: usize = 1_000_000;
 /// A process must have been here for this many times the pause of its migration.
-const STAY_FACTOR: f64 = 3.0;
+pub(super) const STAY_FACTOR: f64 = 3.0;
 /// The seconds that any process is taken to gain when this node is out of memory.
 const LEAST_GAIN: f64 = 0.1;
 /// A process that computes for less of its time waits for something else, and stays.
@@ -43,7 +43,7 @@ impl Round {
         without_further_threads(&self.here, process)
     }
 
-    fn home_of(&self, process: &Process) -> Offer {
+    pub fn home_of(&self, process: &Process) -> Offer {
         let here = self.without(process);
         let mut all = std::iter::once(&here).chain(&self.others);
         let home = all.find(|it| it.site.node == process.home);
@@ -67,7 +67,9 @@ impl Balancer {
         if self.unaware {
             return Vec::new();
         }
-        let mut here = self.expected(here);
+        self.growth.observe(processes, self.typical_mb_per_s(), now);
+        let processes = &Vec::from_iter(processes.iter().map(|it| self.grown(it)));
+        let (mut growth_mb, mut here) = (self.growth_mb(here), self.expected(here));
         let view = Vec::from_iter(view.iter().map(|it| self.ledger.expected(it)));
         self.ledger.update(processes, here.node, &view);
         let settling: HashSet<u64> = self.ledger.settling(here.node).collect();
@@ -85,12 +87,26 @@ impl Balancer {
         while asking.len() < most
             && (self.transfers.len() < MIN_CONCURRENT || self.backlog_s() < MAX_BACKLOG_S)
         {
-            let Some((at, to, gain)) = self.best(&round, &candidates) else {
+            let relief = self.best_relief(&round, &candidates, growth_mb);
+            let gain = || {
+                self.best(&round, &candidates)
+                    .map(|it| (it.0, it.1, Some(it.2)))
+            };
+            let Some((at, to, gain)) = relief.map(|(at, to)| (at, to, None)).or_else(gain) else {
                 break;
             };
             let (process, mut target) = (candidates.swap_remove(at), round.others[to].site);
-            let subject = Subject::Move(process.id);
-            asking.push(self.ask(subject, &target, process, gain.least_speed, now));
+            asking.push(match gain {
+                Some(it) => self.ask(
+                    Subject::Move(process.id),
+                    &target,
+                    process,
+                    it.least_speed,
+                    now,
+                ),
+                None => self.ask_for_room(&target, process, now),
+            });
+            growth_mb -= self.growth.of(process.id);
             let sent = self.sharing.towards(process, target.node);
             let seconds = sent.memory / self.links.costs(target.node, self.costs).move_mb_per_s;
             self.transfers

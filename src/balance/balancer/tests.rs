@@ -1,3 +1,4 @@
+mod growth;
 mod links;
 mod pools;
 mod refuge;

@@ -4,10 +4,11 @@
 //! meanwhile. A worker's own allocations count only if they are sustained: each of its tasks may
 //! begin with a large one.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use super::Room;
+use crate::balance::Trend;
 use crate::sys::ids::Pid;
 
 /// The bytes per second at which home is assumed to fill between two checks.
@@ -35,52 +36,14 @@ const DISCARD_TIME: Duration = Duration::from_secs(2);
 /// How long no worker returns of its own accord after a shortage.
 const HOLD: Duration = Duration::from_secs(30);
 
-/// The recent values of an amount of memory.
-#[derive(Default)]
-struct Trend(VecDeque<(Instant, i64)>);
+fn sudden_growth(trend: &Trend<Instant>) -> u64 {
+    CONTINUATION * trend.growth(LATENCY, Duration::ZERO)
+}
 
-impl Trend {
-    fn record(&mut self, now: Instant, bytes: i64) {
-        while self.0.get(1).is_some_and(|it| now > it.0 + MAX_HORIZON) {
-            self.0.pop_front();
-        }
-        self.0.push_back((now, bytes));
-    }
-
-    /// The value at `age` before the last one. It is taken to be constant before the first.
-    fn at(&self, age: Duration) -> i64 {
-        let Some(&(now, _)) = self.0.back() else {
-            return 0;
-        };
-        let next = self.0.partition_point(|it| now - it.0 > age);
-        let (to, last) = self.0[next];
-        let Some((from, first)) = next.checked_sub(1).map(|it| self.0[it]) else {
-            return last;
-        };
-        let part = (age - (now - to)).div_duration_f64(to - from);
-        last - ((last - first) as f64 * part) as i64
-    }
-
-    /// The growth in the time of `length` that ended `age` ago.
-    fn growth(&self, length: Duration, age: Duration) -> u64 {
-        (self.at(age) - self.at(age + length)).max(0) as u64
-    }
-
-    fn sudden_growth(&self) -> u64 {
-        CONTINUATION * self.growth(LATENCY, Duration::ZERO)
-    }
-
-    /// The growth within `horizon`, at the lowest rate of the last three periods.
-    fn project(&self, period: Duration, horizon: Duration) -> u64 {
-        let [a, b, c] = [0, 1, 2].map(|it| self.growth(period, it * period));
-        (a.min(b).min(c) as f64 * horizon.div_duration_f64(period)) as u64
-    }
-
-    /// What sustained growth will add within `horizon`.
-    fn sustained_growth(&self, horizon: Duration) -> u64 {
-        let projected = self.project(PERIOD, horizon);
-        projected.min(CONTINUATION * self.growth(horizon, Duration::ZERO))
-    }
+/// What sustained growth will add within `horizon`.
+fn sustained_growth(trend: &Trend<Instant>, horizon: Duration) -> u64 {
+    let projected = trend.project(PERIOD, horizon);
+    projected.min(CONTINUATION * trend.growth(horizon, Duration::ZERO))
 }
 
 /// The private memory of a job's processes at home, in bytes.
@@ -134,8 +97,8 @@ pub(crate) struct Pressure {
     bytes_per_s: Option<u64>,
     check_at: Option<Instant>,
     /// Everything in home's memory but the workers, up to a constant.
-    others: Trend,
-    workers: HashMap<Pid, Trend>,
+    others: Trend<Instant>,
+    workers: HashMap<Pid, Trend<Instant>>,
     /// The most that has been free since the last return.
     most_free: Option<u64>,
     short_at: Option<Instant>,
@@ -203,10 +166,13 @@ impl Pressure {
         }
         let horizon =
             (LATENCY + Duration::from_millis(1000 * local / bytes_per_s)).min(MAX_HORIZON);
-        let of_workers = self.workers.values().map(|it| it.sustained_growth(horizon));
+        let of_workers = self
+            .workers
+            .values()
+            .map(|it| sustained_growth(it, horizon));
         let base = of_workers.sum::<u64>() + self.reserve(room);
-        let sustained = base + self.others.sustained_growth(horizon);
-        let sudden = sustained.max(base + self.others.sudden_growth());
+        let sustained = base + sustained_growth(&self.others, horizon);
+        let sudden = sustained.max(base + sudden_growth(&self.others));
         // A slow departure may use up the reserve.
         let sudden = sudden.max(self.others.project(SHORT_PERIOD, SLOW_DEPARTURE));
         let spare_s = room.free.saturating_sub(sudden) as f64 / ALLOCATION_RATE;
