@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use super::messages::{Action, Cause, Orders, Report, Slot, State};
+use super::policy::Packing;
 use crate::config::joining::{FIRST, MAX_NODES, loopback_address};
 
 /// A node whose connection was closed makes a new one within this time, if it still runs.
@@ -31,6 +32,7 @@ pub struct Member {
     pub closed_at: Option<Instant>,
     pub stage: Stage,
     pub action: Action,
+    packs_to: Vec<u32>,
 }
 
 impl Member {
@@ -140,6 +142,7 @@ impl Members {
             closed_at: None,
             stage: Stage::Starting,
             action: Action::Stay,
+            packs_to: Vec::new(),
         };
         self.all.insert(member.report.instance, member);
         true
@@ -152,6 +155,17 @@ impl Members {
         Some(member)
     }
 
+    pub fn order_packing(&mut self, packing: &Packing) {
+        let targets = packing.targets.iter().filter_map(|it| self.all.get(it));
+        let numbers = Vec::from_iter(targets.filter(|it| it.takes_guests()).map(|it| it.number));
+        for (instance, member) in &mut self.all {
+            member.packs_to = match packing.sources.contains(instance) {
+                true => numbers.clone(),
+                false => Vec::new(),
+            };
+        }
+    }
+
     pub fn orders(&self, instance: u64) -> Option<Orders> {
         let member = self.all.get(&instance)?;
         let mut others = self.all.values().filter(|it| it.number != member.number);
@@ -159,6 +173,7 @@ impl Members {
             number: member.number,
             slots: self.slots.clone(),
             action: member.action.clone(),
+            packs_to: member.packs_to.clone(),
             time_left: member.report.time_left,
             has_others: others.any(|it| !it.is_leaving()),
         })

@@ -75,6 +75,8 @@ pub struct Orders {
     /// Indexed by the node number, less one. Empty if they equal the previous ones on this connection.
     pub slots: Vec<Slot>,
     pub action: Action,
+    /// Unless empty, the numbers of the nodes to which the busy guests are to move if they all fit.
+    pub packs_to: Vec<u32>,
     /// Another node takes guests, or soon will.
     pub has_others: bool,
     /// What Slurm says of a submitted job. It replaces the time that the node has reported.
@@ -87,6 +89,7 @@ impl Orders {
             number: 0,
             slots: Vec::new(),
             action: Action::Exit(error),
+            packs_to: Vec::new(),
             has_others: false,
             time_left: None,
         }

@@ -16,11 +16,13 @@ use crate::wire::refusal::Retry;
 
 mod growing;
 mod migrating;
+mod packing;
 mod refuge;
 mod returning;
 mod stakes;
 mod starting;
 
+pub(crate) use packing::Tenant;
 pub(crate) use stakes::{Interest, Stake};
 
 /// After it has said that it takes none from there, a node is not asked again for so many milliseconds.
@@ -115,6 +117,7 @@ pub struct Balancer {
     pub(crate) ledger: Ledger,
     pub(crate) returns: returning::Returns,
     stream: Stream,
+    holds: Vec<packing::Hold>,
     growth: growing::Growth,
     pub(crate) weights: Weights,
     /// An input, which the caller keeps current.
@@ -142,6 +145,7 @@ impl Balancer {
             ledger: Ledger::default(),
             returns: returning::Returns::default(),
             stream: Stream::default(),
+            holds: Vec::new(),
             growth: growing::Growth::default(),
             weights: Weights::default(),
             login: None,

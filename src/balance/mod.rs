@@ -21,7 +21,7 @@ mod trend;
 mod weights;
 
 pub use balancer::{Asking, Balancer, Choice, Granted, Subject};
-pub(crate) use balancer::{Interest, LoginNode, Stake};
+pub(crate) use balancer::{Interest, LoginNode, Stake, Tenant};
 pub use freezing::{Candidate, FreezeOrder, FreezeRules, Freezer};
 pub(crate) use links::{Link, Links, Observed};
 pub use model::{Bound, Costs, Process, Site};

@@ -55,6 +55,8 @@ pub(crate) enum Event {
     Links,
     /// The answer is an `Option<Ipv4Addr>`, and no `FromMosd`.
     Refuge(refuge::Request),
+    /// From the node's owner, every second: moves the busy guests to these nodes, if all fit. Not answered.
+    Pack(Vec<Ipv4Addr>),
 }
 
 /// The path from this node to another.

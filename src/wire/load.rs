@@ -41,6 +41,8 @@ impl Load {
     pub const SUPPORTS_QUEUE: u16 = 0x100;
     /// It is the home of jobs in that queue.
     pub const HAS_QUEUED_JOBS: u16 = 0x200;
+    /// Its guests have been packed onto other nodes, so that its allocation can be released.
+    pub(crate) const SPARE: u16 = 0x400;
     /// It offers to encrypt its connections.
     pub const ENCRYPTS: u16 = 0x1000;
     /// Its administrator has set `encryption` to `off`.

@@ -47,6 +47,11 @@ fn jobs_are_submitted_as_they_are_needed() {
 }
 
 #[test]
+fn a_job_that_the_last_tasks_do_not_need_is_released() {
+    expect_with_sbatch("packing", &["the last tasks share one job"]);
+}
+
+#[test]
 fn processes_outlive_the_time_limits_of_jobs() {
     let lines = [
         "successors take over",

@@ -257,6 +257,7 @@ impl Manager {
                     .map(|it| it.1),
             );
         }
+        self.members.order_packing(&decision.packing);
         if decision.cancels_pending {
             self.jobs.iter_mut().for_each(Jobs::cancel_queued);
         }

@@ -4,10 +4,13 @@
 
 pub mod calls;
 pub mod jobs;
+mod packing;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::messages::Cause;
+use packing::Packer;
+pub use packing::Packing;
 
 /// What a drain needs besides the transfer of memory.
 const MARGIN_S: f64 = 15.0;
@@ -76,6 +79,8 @@ pub struct Decision {
     pub cancels_pending: bool,
     /// An order with [`Cause::Idle`] is repeated for as long as it holds. The others are final.
     pub drains: Vec<(u64, Cause)>,
+    /// Repeated for as long as it holds.
+    pub packing: Packing,
 }
 
 /// Consecutive setbacks, after each of which the next submission waits twice as long.
@@ -117,6 +122,7 @@ pub struct Policy {
     failures: Backoff,
     delays: Backoff,
     halt: Option<Halt>,
+    packer: Packer,
 }
 
 impl Node {
@@ -164,6 +170,7 @@ impl Policy {
             failures: Backoff::default(),
             delays: Backoff::default(),
             halt: None,
+            packer: Packer::default(),
         }
     }
 
@@ -209,13 +216,13 @@ impl Policy {
         let deadlines = Vec::from_iter(view.nodes.iter().map(|it| it.deadline));
         let mut decision = Decision::default();
         // The submitted nodes that stay for now, with the times of their drains.
-        let (mut own, mut other_cpus) = (Vec::new(), 0.0);
+        let (mut own, mut others) = (Vec::new(), Vec::new());
         for (node, drain_at) in view.nodes.iter().zip(drain_times(&deadlines)) {
             if node.is_leaving || node.is_absent() {
             } else if view.now >= drain_at {
                 decision.drains.push((node.id, Cause::TimeLimit));
             } else if node.wait_s.is_none() {
-                other_cpus += node.cpus;
+                others.push((node, drain_at));
             } else if self.halt == Some(Halt::CpuHours) {
                 decision.drains.push((node.id, Cause::CpuHours));
             } else {
@@ -223,7 +230,7 @@ impl Policy {
             }
         }
         own.sort_by(|a, b| a.1.total_cmp(&b.1));
-        let wanted = self.wanted(other_cpus);
+        let wanted = self.wanted(others.iter().map(|it| it.0.cpus).sum());
         let surplus = own.len().saturating_sub(wanted.max(1)).min(arrivals);
         let expiring = own
             .iter()
@@ -232,6 +239,7 @@ impl Policy {
         let replaced = (expiring.count()).max(own.len().saturating_sub(self.limits.jobs));
         let replaced = own.drain(..replaced).map(|it| (it.0.id, Cause::Replaced));
         decision.drains.extend(replaced);
+        decision.packing = (self.packer).decide(&[&own[..], &others].concat(), wanted, view.now);
 
         let is_idle = |it: &&(&Node, f64)| view.now - self.busy_at[&it.0.id] >= self.limits.idle_s;
         let idle = (own.iter().filter(is_idle)).take(own.len().saturating_sub(wanted));

@@ -1,5 +1,6 @@
 mod growth;
 mod links;
+mod packing;
 mod pools;
 mod refuge;
 mod threads;

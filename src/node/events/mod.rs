@@ -110,6 +110,7 @@ impl EventLog {
             | Event::Disperse
             | Event::Links
             | Event::Refuge(_)
+            | Event::Pack(_)
             | Event::NextStartNeeds(_) => {}
             Event::BatchStarted { node, command } => {
                 let part = node.map_or(Part::Local, |node| Part::Caller { node });

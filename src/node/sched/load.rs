@@ -57,6 +57,9 @@ impl Scheduler {
         if self.freezing.has_waiting() || site.running + 1.0 > freeze::threshold(config, &site) {
             flags |= Load::FULL;
         }
+        if self.is_spare() {
+            flags |= Load::SPARE;
+        }
         let saturate = |count| u16::try_from(count).unwrap_or(u16::MAX);
         Load {
             yielding: (self.preemptible(config, Origin::Own) * 100.0) as u16,

@@ -14,6 +14,7 @@ mod load;
 mod login;
 mod meter;
 mod notes;
+mod packing;
 mod placement;
 mod probes;
 mod profiles;
@@ -49,6 +50,7 @@ use halves::HubNote;
 use login::Login;
 use meter::Meter;
 use notes::PeerNote;
+use packing::Packing;
 use placement::Placements;
 use probes::Probes;
 use traffic::Traffic;
@@ -96,6 +98,7 @@ pub struct Scheduler {
     pool_sizes: PoolSizes,
     placements: Placements,
     freezing: Freezing,
+    packing: Option<Packing>,
     started: Instant,
     recovery_ends: Instant,
     next_round: Instant,
@@ -135,6 +138,7 @@ impl Scheduler {
             pool_sizes: PoolSizes::default(),
             placements: Placements::default(),
             freezing: Freezing::default(),
+            packing: None,
             started: now,
             recovery_ends,
             next_round: now + SAMPLE_INTERVAL,
@@ -317,6 +321,7 @@ impl Scheduler {
         }
         if self.auto_migrate {
             self.balance(cx, &site, now);
+            self.pack(cx, &site, now);
         }
     }
 
@@ -403,7 +408,7 @@ impl Scheduler {
             Ok(Bargain::Answer(answer)) => self.on_answer(cx, from, &answer, now),
             // Of any other note, the sender has another version, and will try other nodes.
             Err(_) => match PeerNote::decode(&note.bytes) {
-                Some(note) => self.on_peer_note(from, note, now),
+                Some(note) => self.on_peer_note(cx, from, note, now),
                 None => self.on_hub_note(cx.cluster, note, now),
             },
         }

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Action, Scheduler};
-use crate::balance::ThreadUse;
+use super::{Action, Context, Scheduler};
+use crate::balance::{Ask, ThreadUse};
 use crate::wire::codec;
 
 /// No other note begins with this.
@@ -19,6 +19,8 @@ pub enum PeerNote {
     Threads(ThreadUse),
     /// The thousandths that count of the CPUs that each guest wants beyond its first.
     Counted(u16),
+    /// A reservation for packing, and its spare megabytes. The reply is a `Bargain::Answer`.
+    Pack(Ask, u32),
 }
 
 impl PeerNote {
@@ -33,7 +35,13 @@ impl PeerNote {
 }
 
 impl Scheduler {
-    pub(super) fn on_peer_note(&mut self, from: Ipv4Addr, note: PeerNote, now: Instant) {
+    pub(super) fn on_peer_note(
+        &mut self,
+        cx: Context,
+        from: Ipv4Addr,
+        note: PeerNote,
+        now: Instant,
+    ) {
         let time = self.time(now);
         match note {
             PeerNote::Threads(used) => {
@@ -41,6 +49,7 @@ impl Scheduler {
                 let reply = PeerNote::Counted((part * 1000.0).round() as u16);
                 self.actions.push(Action::Note(from, reply));
             }
+            PeerNote::Pack(ask, spare_mb) => self.on_pack(cx, from, ask, spare_mb),
             PeerNote::Counted(part) => {
                 (self.balancer.weights).on_reply(from, f64::from(part) / 1000.0, time)
             }

@@ -215,7 +215,7 @@ impl Scheduler {
             if is_worker && self.placements.resume_at.is_some() {
                 continue;
             }
-            let candidates = self.candidates(cx.cluster, CANDIDATES, now);
+            let mut candidates = self.candidates(cx.cluster, CANDIDATES, now);
             if is_worker {
                 let doubtful = (candidates.iter()).filter(|it| self.balancer.ledger.doubts(it));
                 self.placements.resume_at =
@@ -223,6 +223,11 @@ impl Scheduler {
                 if self.placements.resume_at.is_some() {
                     continue;
                 }
+            }
+            // A new pool may need the memory of all nodes.
+            let worker = self.placements.pending.get(&id).and_then(Request::worker);
+            if !worker.is_some_and(|it| it.is_lasting) {
+                self.avoid_spare_nodes(cx.cluster, &mut candidates, now);
             }
             if let Some(request) = self.placements.pending.get_mut(&id) {
                 (request.candidates, request.attempts) = (candidates, 0);

@@ -125,6 +125,11 @@ impl Profiles {
         self.all.get(&pid).map_or(0.0, Profile::load)
     }
 
+    /// The CPUs that the threads of a process want, whatever it weighs.
+    pub fn cpus(&self, pid: Pid) -> f64 {
+        self.all.get(&pid).map_or(0.0, Profile::cpus)
+    }
+
     pub fn set_load(&mut self, pid: Pid, cpus: f64) {
         if let Some(profile) = self.all.get_mut(&pid) {
             profile.extra_load = (cpus - 1.0).max(0.0);

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::{LEASES, Server};
 use crate::event::local::Turn;
-use crate::node::clients::{ClientId, Message, OUTSIDE_ERROR, Role};
+use crate::node::clients::{ClientId, Message, OUTSIDE_ERROR, Role, is_trusted};
 use crate::node::cluster::Context;
 use crate::node::events::log_migration;
 use crate::node::net::{Dialed, Requester};
@@ -64,6 +64,9 @@ impl Server {
                     self.sched.expect_needs(client, needs)
                 }
                 Incoming::Extension(Event::Disperse) => self.disperse(client, peer.uid),
+                Incoming::Extension(Event::Pack(targets)) if is_trusted(peer.uid) => {
+                    self.sched.order_packing(targets)
+                }
                 Incoming::Extension(Event::Links) => {
                     self.send_verbatim(client, &self.sched.links().measured())
                 }

@@ -29,6 +29,7 @@ use crate::node::measure_bandwidth;
 use crate::sys::unix::{self, SignalFd};
 use crate::sys::{procfs, room, socket};
 use crate::wire::control::{FromMosd, ProcInfo, Target, ToMosd};
+use crate::wire::events::Event;
 use drain::Drain;
 use session::Session;
 
@@ -225,6 +226,10 @@ impl<'a> Node<'a> {
                 self.session.update(|it| it.state = State::Draining(cause));
                 self.drain = Some(Drain::new(cause, self.session.report().time_left));
             }
+            if self.drain.is_none() && !self.orders.packs_to.is_empty() {
+                // It is repeated in a second.
+                let _ = self.pack();
+            }
             let alone_at = (!self.orders.has_others).then_some(received);
             if let Some(drain) = &mut self.drain
                 && let Ok(true) = drain.step(&self.paths, is_empty, alone_at)
@@ -323,6 +328,11 @@ impl<'a> Node<'a> {
         (silent == 0)
             .then_some(guests)
             .ok_or(io::ErrorKind::TimedOut.into())
+    }
+
+    fn pack(&self) -> io::Result<()> {
+        let targets = self.orders.packs_to.iter().map(|it| loopback_address(*it));
+        verify::client(&self.paths)?.send_event(&Event::Pack(targets.collect()))
     }
 
     /// Guests outlive mosd, but cannot leave without one.
