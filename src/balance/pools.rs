@@ -45,7 +45,8 @@ pub(super) fn choose(
         let rank = (
             is_home && running <= site.cpus,
             site.cpus / running,
-            is_home,
+            // Home also serves all syscalls.
+            !is_home,
             // The workers of an earlier pool may be idle.
             Reverse(workers.present / site.cpus),
             Reverse(workers.unreported_until),

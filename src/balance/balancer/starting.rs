@@ -15,6 +15,8 @@ const HOPES: u32 = 32;
 const QUESTIONS: u32 = 40;
 /// Who has refused a program so often is not asked for it again: it has a reason that its load does not tell.
 const ENOUGH: u32 = 2;
+/// In a tie with a busy home, the start and the I/O of a program may add this part of its time.
+const TIE_OVERHEAD: f64 = 0.15;
 /// The penalty of home if a process would be frozen there.
 const FROZEN: f64 = 100.0;
 /// The penalty of a node that should be used only if no other has the memory.
@@ -129,6 +131,14 @@ impl Balancer {
         type Key = (f64, f64, Time);
         let mut best: Option<(Offer, Estimate, Key)> = None;
         let home_s = self.home_s(process, home);
+        // Home also runs the program's parent, and serves all syscalls. The stream covers young ones.
+        let loses_tie = process.work.is_some()
+            && !process.is_young()
+            && home.site.busy_cpus() >= home.site.cpus;
+        let limit_s = |there: Estimate| match loses_tie {
+            true => home_s * BETTER + (there.pause_s + there.io_s).min(home_s * TIE_OVERHEAD),
+            false => home_s / BETTER,
+        };
         for place in view {
             let (heard, place) = (self.ledger.reply(place.node), self.ledger.expected(place));
             let answer = heard.filter(|heard| heard.start == Some(start));
@@ -147,11 +157,16 @@ impl Balancer {
                 surely.1.total_s(),
                 heard.map_or(0, |it| it.until),
             );
-            if key.0 * BETTER < home_s && best.is_none_or(|(.., other)| key < other) {
+            if key.0 < limit_s(hoped) && best.is_none_or(|(.., other)| key < other) {
                 best = Some((offer, hoped, key));
             }
         }
-        best.map(|(offer, hoped, _)| (offer.site, least_speed(hoped, &offer, home_s)))
+        best.map(|(offer, hoped, _)| {
+            (
+                offer.site,
+                least_speed(hoped, &offer, limit_s(hoped) * BETTER),
+            )
+        })
     }
 
     /// A node answers for a program.

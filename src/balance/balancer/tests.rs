@@ -472,3 +472,26 @@ fn a_command_with_many_calls_or_bytes_starts_at_home() {
     assert!(matches!(choice(50_000.0, 1.0), Choice::Here));
     assert!(matches!(choice(500.0, 500.0), Choice::Here));
 }
+
+#[test]
+fn a_command_goes_to_a_server_that_is_as_busy_as_home() {
+    let leaves = |here, there| {
+        let command = Process {
+            work: Some(0.2),
+            memory: 0.0,
+            ..process(0, 0.0)
+        };
+        let (mut home, server) = (Balancer::new(Costs::default()), place(B, there));
+        for asked in 0.. {
+            let choice = home.place(1, &place(A, here), &command, (&[server], asked), 0);
+            let Choice::Ask(asking) = choice else { break };
+            let answer = Balancer::new(Costs::default()).asked(A, &asking.ask, &server, 0);
+            if home.answered(B, &answer, 0).unwrap().yes {
+                return true;
+            }
+        }
+        false
+    };
+    assert!(leaves(1.0, 1.0) && leaves(2.0, 2.0));
+    assert!(!leaves(0.0, 0.0) && !leaves(1.0, 2.0));
+}
