@@ -3,6 +3,8 @@
 //! The pool has one share of workers for each job. A share computes only on a node. All transfers
 //! use one link, one at a time, and the share is stopped from the start of its node's drain.
 
+mod tasks;
+
 use super::*;
 
 const STEP_S: f64 = 5.0;
