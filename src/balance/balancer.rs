@@ -4,20 +4,25 @@ use std::collections::HashMap;
 use std::net::Ipv4Addr;
 
 use super::estimate::{Estimate, Offer, Plan, Step, estimate, has_room, work_of};
+use super::ledger::{Ledger, Reply};
 use super::links::Links;
 use super::model::{Costs, Process, Site};
-use super::pools::Pools;
 use super::promises::{Answer, Ask, Promises};
 use super::sharing::Sharing;
 use super::stream::Stream;
+use super::weights::{ThreadUse, Weights};
 use crate::gossip::Time;
 use crate::wire::refusal::Retry;
 
+mod growing;
 mod migrating;
+mod packing;
+mod refuge;
 mod returning;
 mod stakes;
 mod starting;
 
+pub(crate) use packing::Tenant;
 pub(crate) use stakes::{Interest, Stake};
 
 /// After it has said that it takes none from there, a node is not asked again for so many milliseconds.
@@ -30,6 +35,8 @@ const MOVE_WAIT: Time = 60_000;
 const REST: Time = 30_000;
 /// The same after a refusal whose reason passes.
 const SHORT_REST: Time = 2000;
+/// What a node has answered is taken to be newer than its report for so many milliseconds.
+const HEARD: Time = 1000;
 /// Another node must be this many times as fast.
 const BETTER: f64 = 1.1;
 /// What a target must offer, of what its report made one expect.
@@ -80,17 +87,16 @@ struct Open {
     until: Time,
     /// Of a young process: seconds for which it would be on its way.
     way: Option<f64>,
+    /// The process would not gain by the move, and may try another node after a refusal.
+    is_for_room: bool,
 }
 
-/// What a node has said of itself when it was asked for a program: newer than its report.
-#[derive(Clone, Copy, Debug)]
-struct Heard {
-    start: u64,
-    /// How often it has refused that one.
-    refusals: u32,
-    running: f64,
-    free: f64,
-    until: Time,
+/// A node on which processes should not compute. Its load has been raised accordingly.
+#[derive(Clone, Copy)]
+pub(crate) struct LoginNode {
+    pub node: Ipv4Addr,
+    /// The most that one process is offered there, lest its many CPUs outweigh that load.
+    pub cpus: f64,
 }
 
 /// One node's policy.
@@ -106,13 +112,16 @@ pub struct Balancer {
     resting: HashMap<u64, Time>,
     /// Nodes that take no processes of a home, and until when that is believed.
     shut: HashMap<(Ipv4Addr, Ipv4Addr), Time>,
-    /// What nodes have said lately when they were asked for programs of this node.
-    heard: HashMap<Ipv4Addr, Heard>,
     /// The transfer time of each process that was considered for leaving.
     transfers: HashMap<u64, f64>,
-    pub(crate) pools: Pools,
+    pub(crate) ledger: Ledger,
     pub(crate) returns: returning::Returns,
     stream: Stream,
+    holds: Vec<packing::Hold>,
+    growth: growing::Growth,
+    pub(crate) weights: Weights,
+    /// An input, which the caller keeps current.
+    pub(crate) login: Option<LoginNode>,
     /// An input, which the caller keeps current.
     pub(crate) sharing: Sharing,
     /// [`ANSWER_WAIT`], unless the caller changes it.
@@ -132,11 +141,14 @@ impl Balancer {
             leaving: HashMap::new(),
             resting: HashMap::new(),
             shut: HashMap::new(),
-            heard: HashMap::new(),
             transfers: HashMap::new(),
-            pools: Pools::default(),
+            ledger: Ledger::default(),
             returns: returning::Returns::default(),
             stream: Stream::default(),
+            holds: Vec::new(),
+            growth: growing::Growth::default(),
+            weights: Weights::default(),
+            login: None,
             sharing: Sharing::default(),
             answer_wait: ANSWER_WAIT,
             last: 0,
@@ -171,10 +183,33 @@ impl Balancer {
     pub fn expected(&self, here: &Site) -> Site {
         let mut place = self.promises.upon(here);
         for (demand, memory, _) in self.leaving.values() {
-            place.running = (place.running - demand).max(0.0);
+            place.running = (place.running - demand.min(here.cpus)).max(0.0);
             place.mem_free += memory;
         }
         place
+    }
+
+    /// Takes what this node's processes want on `node`, and returns the part of their further threads
+    /// that counts. `limit` is the sum of the counts of the jobs that have workers.
+    pub(crate) fn on_threads(
+        &mut self,
+        node: Ipv4Addr,
+        used: ThreadUse,
+        limit: Option<f64>,
+        now: Time,
+    ) -> f64 {
+        (self.weights).on_query((node, used), limit, self.ledger.active_workers(), now)
+    }
+
+    /// The CPUs of `site` that a process is offered.
+    fn threads_on(&self, process: &Process, site: &Site) -> f64 {
+        let login = self.login.filter(|it| it.node == site.node);
+        (process.load_on(site)).min(login.map_or(f64::INFINITY, |it| it.cpus))
+    }
+
+    /// Turns an offer to a process with one thread into one to `process`.
+    fn offer_to(&self, process: &Process, offer: &Offer) -> Offer {
+        offer.with_threads(self.threads_on(process, &offer.site))
     }
 
     fn ask(
@@ -194,18 +229,28 @@ impl Balancer {
             id: self.last,
             until: now + self.answer_wait,
             way: process.is_young().then(|| process.way(&self.costs)),
+            is_for_room: false,
         });
         Asking {
             to: place.node,
             ask: Ask {
                 id: self.last,
-                demand: (process.demand * 1000.0) as u16,
+                demand: (self.threads_on(process, place) * 1000.0) as u16,
                 memory: process.size().ceil() as u32,
                 start: matches!(what, Subject::Start(_)) && !process.is_young(),
                 home: process.home,
                 worth: (least_speed * 1000.0) as u32,
             },
         }
+    }
+
+    /// Asks for room at any speed.
+    fn ask_for_room(&mut self, place: &Site, process: &Process, now: Time) -> Asking {
+        let asking = self.ask(Subject::Move(process.id), place, process, 0.0, now);
+        if let Some(open) = self.asked.last_mut() {
+            open.is_for_room = true;
+        }
+        asking
     }
 
     /// The time that a process on the node `here` takes on `at`. Starts, migrations and evacuations compare these.
@@ -225,7 +270,7 @@ impl Balancer {
         let observed = self.links.observed.get(&process.id).and_then(|it| it.work);
         let costs = self.links.costs_for(process, (here, node), self.costs);
         let plan = Plan::new(step, observed.unwrap_or_else(|| work_of(process)), costs);
-        estimate(&sent, &plan, at, home)
+        estimate(&sent, &plan, &self.offer_to(process, at), home)
     }
 
     /// As far as is known, the process may go to that node, and there is room.
@@ -243,7 +288,17 @@ impl Balancer {
     pub fn asked(&mut self, from: Ipv4Addr, ask: &Ask, here: &Site, now: Time) -> Answer {
         let most = if self.unaware { 0.0 } else { here.most };
         // Those who are to leave are not gone yet: they may have to stay.
-        self.promises.asked(from, ask, &Site { most, ..*here }, now)
+        let mem_free = here.mem_free - self.growth_mb(here);
+        (self.promises).asked(
+            from,
+            ask,
+            &Site {
+                most,
+                mem_free,
+                ..*here
+            },
+            now,
+        )
     }
 
     /// Another node answers; `None` if nobody has asked it, or no longer waits.
@@ -253,8 +308,13 @@ impl Balancer {
             .iter()
             .position(|open| open.id == answer.id && open.to == from)?;
         let open = self.asked.swap_remove(at);
-        if let Subject::Start(start) = open.what {
-            self.hear(start, from, answer, now);
+        match open.what {
+            Subject::Start(start) => self.hear(start, from, answer, now),
+            Subject::Move(_) if answer.yes => {
+                self.ledger.on_reply(from, Reply::new(answer, now + HEARD))
+            }
+            Subject::Move(id) if open.is_for_room => self.ledger.on_refusal(id, from),
+            Subject::Move(_) => {}
         }
         if let Some(seconds) = open.way.filter(|_| answer.yes) {
             self.stream.leaves(seconds, now);
@@ -288,6 +348,7 @@ impl Balancer {
 
     /// A process that was to leave is gone.
     pub fn left(&mut self, process: u64) {
+        self.ledger.on_arrival(process);
         self.leaving.remove(&process);
     }
 
@@ -295,6 +356,7 @@ impl Balancer {
     pub fn stayed(&mut self, process: u64, retry: Retry, now: Time) {
         self.leaving.remove(&process);
         self.links.on_failure(process);
+        self.ledger.on_failure(process);
         let rest = match retry {
             Retry::Soon => SHORT_REST,
             Retry::AfterChange => REST,
@@ -313,7 +375,7 @@ impl Balancer {
         self.leaving.retain(|_, (.., until)| *until > now);
         self.resting.retain(|_, until| *until > now);
         self.shut.retain(|_, until| *until > now);
-        self.heard.retain(|_, heard| heard.until > now);
+        self.ledger.advance(now);
         let is_start = |open: &Open| matches!(open.what, Subject::Start(_));
         self.asked.retain(|open| open.until > now || is_start(open));
         self.transfers.retain(|id, _| {

@@ -2,11 +2,7 @@
 //!
 //! Starts, workers, migrations, evacuations and recoveries all compare the results of [`estimate`].
 
-use std::net::Ipv4Addr;
-
-use super::links::{Link, costs_over};
 use super::model::{Costs, MEMORY_RESERVE, Process, Site};
-use crate::gossip::Load;
 
 /// The standard CPU seconds that are assumed for a process without a prediction.
 pub(super) const TYPICAL_WORK: f64 = 10.0;
@@ -20,6 +16,8 @@ const SWAPPING: f64 = 0.1;
 #[derive(Clone, Copy)]
 pub(super) struct Offer {
     pub site: Site,
+    /// The CPUs that the process would use. The speeds are those of each.
+    threads: f64,
     own: f64,
     /// The speed that counts, which may be lower than `own`.
     rated: f64,
@@ -31,6 +29,7 @@ impl Offer {
         let (site, own) = (*site, site.rate(1.0));
         Offer {
             site,
+            threads: 1.0,
             own,
             rated: own,
         }
@@ -41,6 +40,19 @@ impl Offer {
         Offer {
             rated: site.worth(0.0),
             ..Offer::effective(site)
+        }
+    }
+
+    /// The marginal offer to a process that would use `threads` of the node's CPUs.
+    pub fn with_threads(&self, threads: f64) -> Offer {
+        match threads > 1.0 {
+            true => Offer {
+                site: self.site,
+                threads,
+                own: self.site.rate(threads),
+                rated: self.site.worth_of_each(threads, 0.0),
+            },
+            false => *self,
         }
     }
 
@@ -141,7 +153,7 @@ pub(super) fn estimate(process: &Process, plan: &Plan, at: &Offer, home: &Offer)
         Step::Migrate => costs.of_moving(process.memory),
     };
     let memory = if is_swapping(site) { SWAPPING } else { 1.0 };
-    let cpu_s = plan.work / (at.rated * memory * process.abroad(site));
+    let cpu_s = plan.work / (at.threads * at.rated * memory * process.abroad(site));
     let mut io_s = 0.0;
     if site.node != process.home {
         let (calls, megabytes) = (plan.work * process.calls, plan.work * process.call_mb);
@@ -161,31 +173,6 @@ pub(super) fn estimate(process: &Process, plan: &Plan, at: &Offer, home: &Offer)
     }
 }
 
-/// A node that accepts guests, as a warden knows it.
-#[derive(Clone, Copy)]
-pub(crate) struct Server {
-    pub node: Ipv4Addr,
-    pub load: Load,
-    pub link: Option<Link>,
-}
-
-impl Server {
-    /// The time that a typical process of this size takes to migrate there and finish, beside
-    /// `unreported` others that the load does not show yet.
-    pub(crate) fn typical_s(&self, megabytes: u64, unreported: usize) -> f64 {
-        let mut site = Site::new(self.node, &self.load);
-        site.running += unreported as f64;
-        let process = Process {
-            memory: megabytes as f64,
-            ..Process::unknown(self.node)
-        };
-        let costs = costs_over(self.link, Costs::default());
-        let plan = Plan::new(Step::Migrate, work_of(&process), costs);
-        let offer = Offer::to(&process, &site);
-        estimate(&process, &plan, &offer, &offer).total_s()
-    }
-}
-
 pub(super) fn is_swapping(site: &Site) -> bool {
     site.mem_total > 0.0 && site.mem_free < MEMORY_RESERVE / 2.0 * site.mem_total
 }
@@ -197,7 +184,10 @@ pub(super) fn has_room(site: &Site, process: &Process) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use super::*;
+    use crate::gossip::Load;
 
     fn site(number: u8, running: f64) -> Site {
         Site {

@@ -1,5 +1,7 @@
 //! Which running processes migrate, and where to.
 
+use std::collections::HashSet;
+
 use super::{AS_REPORTED, Asking, BETTER, Balancer, Subject, least_speed};
 use crate::balance::estimate::{Offer, Step, is_swapping};
 use crate::balance::model::{MEMORY_RESERVE, Process, Site};
@@ -14,7 +16,7 @@ const MIN_CONCURRENT: usize = 4;
 /// Bounds the time that one round takes from the event loop.
 const MAX_COMPARISONS: usize = 1_000_000;
 /// A process must have been here for this many times the pause of its migration.
-const STAY_FACTOR: f64 = 3.0;
+pub(super) const STAY_FACTOR: f64 = 3.0;
 /// The seconds that any process is taken to gain when this node is out of memory.
 const LEAST_GAIN: f64 = 0.1;
 /// A process that computes for less of its time waits for something else, and stays.
@@ -22,7 +24,7 @@ pub(super) const LEAST_DEMAND: f64 = 0.3;
 
 /// The nodes, as one round expects them after its decisions so far.
 pub(super) struct Round {
-    /// This node without the process in question.
+    /// This node without one process.
     pub here: Offer,
     pub others: Vec<Offer>,
 }
@@ -36,10 +38,16 @@ struct Gain {
 }
 
 impl Round {
-    fn home_of(&self, process: &Process) -> Offer {
-        let mut all = std::iter::once(&self.here).chain(&self.others);
+    /// This node without `process`.
+    pub fn without(&self, process: &Process) -> Offer {
+        without_further_threads(&self.here, process)
+    }
+
+    pub fn home_of(&self, process: &Process) -> Offer {
+        let here = self.without(process);
+        let mut all = std::iter::once(&here).chain(&self.others);
         let home = all.find(|it| it.site.node == process.home);
-        home.map_or_else(|| Offer::idle_like(&self.here.site), |it| *it)
+        home.map_or_else(|| Offer::idle_like(&here.site), |it| *it)
     }
 }
 
@@ -59,12 +67,16 @@ impl Balancer {
         if self.unaware {
             return Vec::new();
         }
-        let mut here = self.expected(here);
-        self.pools.update(processes, here.node, view, now);
+        self.growth.observe(processes, self.typical_mb_per_s(), now);
+        let processes = &Vec::from_iter(processes.iter().map(|it| self.grown(it)));
+        let (mut growth_mb, mut here) = (self.growth_mb(here), self.expected(here));
+        let view = Vec::from_iter(view.iter().map(|it| self.ledger.expected(it)));
+        self.ledger.update(processes, here.node, &view);
+        let settling: HashSet<u64> = self.ledger.settling(here.node).collect();
         let mut candidates: Vec<&Process> = processes
             .iter()
             .filter(|process| self.may_move(process, &here))
-            .filter(|it| is_swapping(&here) || !self.pools.is_settling(it.id, here.node, now))
+            .filter(|it| is_swapping(&here) || !settling.contains(&it.id))
             .collect();
         let mut round = Round {
             here: without_one(&here),
@@ -75,19 +87,33 @@ impl Balancer {
         while asking.len() < most
             && (self.transfers.len() < MIN_CONCURRENT || self.backlog_s() < MAX_BACKLOG_S)
         {
-            let Some((at, to, gain)) = self.best(&round, &candidates) else {
+            let relief = self.best_relief(&round, &candidates, growth_mb);
+            let gain = || {
+                self.best(&round, &candidates)
+                    .map(|it| (it.0, it.1, Some(it.2)))
+            };
+            let Some((at, to, gain)) = relief.map(|(at, to)| (at, to, None)).or_else(gain) else {
                 break;
             };
             let (process, mut target) = (candidates.swap_remove(at), round.others[to].site);
-            let subject = Subject::Move(process.id);
-            asking.push(self.ask(subject, &target, process, gain.least_speed, now));
+            asking.push(match gain {
+                Some(it) => self.ask(
+                    Subject::Move(process.id),
+                    &target,
+                    process,
+                    it.least_speed,
+                    now,
+                ),
+                None => self.ask_for_room(&target, process, now),
+            });
+            growth_mb -= self.growth.of(process.id);
             let sent = self.sharing.towards(process, target.node);
             let seconds = sent.memory / self.links.costs(target.node, self.costs).move_mb_per_s;
             self.transfers
                 .insert(process.id, seconds.max(MIN_TRANSFER_S));
-            target.running += process.demand;
+            target.running += process.load_on(&target);
             target.mem_free -= sent.size();
-            here.running -= process.demand;
+            here.running -= process.load_on(&here);
             here.mem_free += self.sharing.freed_by(process);
             (round.here, round.others[to]) = (without_one(&here), Offer::marginal(&target));
         }
@@ -162,11 +188,17 @@ impl Balancer {
         let [staying, going] =
             [here.node, node].map(|at| self.links.costs_for(process, (here.node, at), self.costs));
         let observed = self.links.observed.get(&process.id);
-        let stay = self.time_on(process, (here.node, Step::Stay), &round.here, home);
+        let stay = self.time_on(
+            process,
+            (here.node, Step::Stay),
+            &round.without(process),
+            home,
+        );
         let mut go = self.time_on(process, (here.node, Step::Migrate), target, home);
         // Only what a slower link adds to the backlog counts: `MAX_BACKLOG_S` bounds the rest.
         go.pause_s += backlog_s * (1.0 - going.move_mb_per_s / self.costs.move_mb_per_s).max(0.0);
         let seconds = stay.total_s() - go.total_s();
+        let target = &self.offer_to(process, target);
         let gain = if is_swapping(here) {
             // Whatever it gains itself, the others gain.
             (go.cpu_s * BETTER <= stay.cpu_s).then(|| Gain {
@@ -197,4 +229,15 @@ pub(super) fn without_one(site: &Site) -> Offer {
         running: site.running - 1.0,
         ..*site
     })
+}
+
+/// Takes the result of [`without_one`].
+pub(super) fn without_further_threads(here: &Offer, process: &Process) -> Offer {
+    match process.load_on(&here.site) - 1.0 {
+        further if further > 0.0 => Offer::marginal(&Site {
+            running: here.site.running - further,
+            ..here.site
+        }),
+        _ => *here,
+    }
 }

@@ -25,8 +25,8 @@ impl Scheduler {
     /// Samples the machine. Call this once per gossip interval.
     pub fn sample_machine(&mut self) {
         if self.has_recovered() {
-            self.meter
-                .sample(self.workload.running(), self.used_memory());
+            let threads = self.workload.running() + self.workload.profiles().uncounted();
+            self.meter.sample(threads, self.used_memory());
         }
     }
 
@@ -56,6 +56,9 @@ impl Scheduler {
         }
         if self.freezing.has_waiting() || site.running + 1.0 > freeze::threshold(config, &site) {
             flags |= Load::FULL;
+        }
+        if self.is_spare() {
+            flags |= Load::SPARE;
         }
         let saturate = |count| u16::try_from(count).unwrap_or(u16::MAX);
         Load {
@@ -89,7 +92,7 @@ impl Scheduler {
             .filter(|it| {
                 it.cluster != 0 && Origin::of(config, it.home).priority() > origin.priority()
             })
-            .map(|it| it.demand)
+            .map(|it| it.demand.min(self.meter.cpus()))
             .sum()
     }
 
@@ -127,10 +130,12 @@ impl Scheduler {
             }
         });
         let mut sites = Vec::from_iter(sites);
-        self.balancer.pools.correct(&mut sites, self.time(now));
+        self.balancer.ledger.advance(self.time(now));
         if self.login.exists() {
             let own = Site::new(cluster.address(), &self.meter.load(self.workload.running()));
-            self.login.observe(sites.iter().chain([&own]));
+            let expected = sites.iter().map(|it| self.balancer.ledger.expected(it));
+            self.login.observe(expected.chain([own]));
+            self.balancer.login = self.login.describe();
             sites.iter_mut().for_each(|it| self.login.adjust(it));
         }
         sites

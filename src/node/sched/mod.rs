@@ -1,12 +1,11 @@
 //! Load balancing, initial placement and automatic freezing. The algorithms are in `crate::balance`;
 //! this subsystem supplies their input and turns their decisions into [`Action`]s.
 //!
-//! A process is sent only to a node that has granted a reservation. Statistics are kept per local pid:
+//! No other part of mos chooses a node for a process, unless mosd does not answer. Statistics are kept per local pid:
 //! a forked or migrated process starts without history, as does one that is placed at exec. After a
 //! restart, the node reports an unknown load until wardens and hosts have had time to register.
 
 mod capacity;
-mod evacuation;
 mod features;
 mod freeze;
 mod fresh_loads;
@@ -14,11 +13,15 @@ mod halves;
 mod load;
 mod login;
 mod meter;
+mod notes;
+mod packing;
 mod placement;
 mod probes;
 mod profiles;
+mod refuge;
 mod traffic;
 mod trials;
+mod weights;
 mod workers;
 mod workload;
 
@@ -26,7 +29,7 @@ use std::collections::{HashMap, HashSet};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use crate::balance::{Asking, Balancer, Bargain, Costs, Links, Process, Site, Subject};
+use crate::balance::{Answer, Asking, Balancer, Bargain, Costs, Links, Process, Site, Subject};
 use crate::config::Config;
 use crate::gossip::Note;
 use crate::node::clients::{ClientId, Clients, IfBusy, Message, Role};
@@ -46,10 +49,13 @@ use fresh_loads::FreshLoads;
 use halves::HubNote;
 use login::Login;
 use meter::Meter;
+use notes::PeerNote;
+use packing::Packing;
 use placement::Placements;
 use probes::Probes;
 use traffic::Traffic;
 use trials::Trials;
+use weights::PoolSizes;
 use workers::Workers;
 use workload::Workload;
 
@@ -74,6 +80,7 @@ pub enum Action {
     Gossip(Ipv4Addr, Bargain),
     /// Sends a query to a hub, or a hub's reply.
     Hub(Ipv4Addr, HubNote),
+    Note(Ipv4Addr, PeerNote),
 }
 
 pub struct Scheduler {
@@ -88,8 +95,10 @@ pub struct Scheduler {
     features: CpuFeatures,
     workload: Workload,
     workers: Workers,
+    pool_sizes: PoolSizes,
     placements: Placements,
     freezing: Freezing,
+    packing: Option<Packing>,
     started: Instant,
     recovery_ends: Instant,
     next_round: Instant,
@@ -126,8 +135,10 @@ impl Scheduler {
             features: CpuFeatures::new(config),
             workload: Workload::default(),
             workers: Workers::default(),
+            pool_sizes: PoolSizes::default(),
             placements: Placements::default(),
             freezing: Freezing::default(),
+            packing: None,
             started: now,
             recovery_ends,
             next_round: now + SAMPLE_INTERVAL,
@@ -184,6 +195,7 @@ impl Scheduler {
     pub fn on_disconnect(&mut self, client: ClientId, role: Role) {
         self.workload.on_disconnect(client, role);
         self.placements.on_disconnect(client);
+        self.pool_sizes.forget(client);
     }
 
     pub fn next_deadline(&self) -> Instant {
@@ -282,9 +294,11 @@ impl Scheduler {
                 processes.insert(Pid(sample.pid), (owner, it));
             }
         }
+        self.weigh(site.node, processes.values_mut().map(|(_, it)| it), now);
         let sampled = processes.values_mut().map(|(_, it)| it);
         self.traffic
             .end_round(sampled, &site, &mut self.balancer.links);
+        self.balancer.ledger.advance(self.time(now));
         for pid in self.processes.keys() {
             if !processes.contains_key(pid) {
                 self.balancer.left(pid.arg());
@@ -307,6 +321,7 @@ impl Scheduler {
         }
         if self.auto_migrate {
             self.balance(cx, &site, now);
+            self.pack(cx, &site, now);
         }
     }
 
@@ -344,7 +359,7 @@ impl Scheduler {
         let time = self.time(now);
         self.probes.collect_test(now, &mut self.balancer.links);
         // A migration would distort the result.
-        if self.migrations.is_empty() && !self.balancer.pools.are_leaving(site.node, time) {
+        if self.migrations.is_empty() && !self.balancer.ledger.are_workers_leaving(site.node) {
             let stake = |to: &Site, least_mb| self.balancer.stake(site, &processes, to, least_mb);
             (self.probes).begin_test(&cx.cluster.config().paths, &candidates, stake, now);
         }
@@ -390,30 +405,36 @@ impl Scheduler {
                 let reply = Action::Gossip(from, Bargain::Cpu(self.cpu(), false));
                 self.actions.extend(wants_reply.then_some(reply));
             }
-            Ok(Bargain::Answer(answer)) if self.fresh_loads.on_reply(from, &answer) => {
-                self.place_queued(cx, now)
-            }
-            Ok(Bargain::Answer(answer)) => {
-                let links = &mut self.balancer.links;
-                self.actions
-                    .extend(self.probes.on_reply(from, answer.id, now, links));
-                if let Some(reply) = self.balancer.answered(from, &answer, time) {
-                    match reply.what {
-                        Subject::Start(id) => self.on_placement_reply(cx, id, &reply, now),
-                        Subject::Move(id) if reply.yes => {
-                            match self.balancer.returns.on_granted(id, time) {
-                                Some(limit) => self.limit_return(cx, Pid::from_arg(id), limit),
-                                None => self.migrate(cx, Pid::from_arg(id), reply.to, now),
-                            }
-                        }
-                        Subject::Move(_) => {}
-                    }
-                }
-            }
+            Ok(Bargain::Answer(answer)) => self.on_answer(cx, from, &answer, now),
             // Of any other note, the sender has another version, and will try other nodes.
-            Err(_) => self.on_hub_note(cx.cluster, note, now),
+            Err(_) => match PeerNote::decode(&note.bytes) {
+                Some(note) => self.on_peer_note(cx, from, note, now),
+                None => self.on_hub_note(cx.cluster, note, now),
+            },
         }
         self.take_actions()
+    }
+
+    fn on_answer(&mut self, cx: Context, from: Ipv4Addr, answer: &Answer, now: Instant) {
+        if let Some(until) = self.fresh_loads.on_reply(from, answer) {
+            let until = self.time(until);
+            self.balancer.ledger.on_load(from, answer, until);
+            return self.place_queued(cx, now);
+        }
+        let (time, links) = (self.time(now), &mut self.balancer.links);
+        self.actions
+            .extend(self.probes.on_reply(from, answer.id, now, links));
+        let Some(reply) = self.balancer.answered(from, answer, time) else {
+            return;
+        };
+        match reply.what {
+            Subject::Start(id) => self.on_placement_reply(cx, id, &reply, now),
+            Subject::Move(id) if reply.yes => match self.balancer.returns.on_granted(id, time) {
+                Some(limit) => self.limit_return(cx, Pid::from_arg(id), limit),
+                None => self.migrate(cx, Pid::from_arg(id), reply.to, now),
+            },
+            Subject::Move(_) => {}
+        }
     }
 
     fn migrate(&mut self, cx: Context, pid: Pid, to: Ipv4Addr, now: Instant) {

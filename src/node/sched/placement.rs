@@ -160,13 +160,15 @@ impl Scheduler {
         if self.workload.exclude(pid) {
             self.balancer.arrived();
         }
-        self.balancer
-            .pools
-            .remove(pid.arg(), self.time(Instant::now()));
+        self.balancer.ledger.advance(self.time(Instant::now()));
+        self.balancer.ledger.remove(pid.arg());
         let begins = begins && Needs::from(needs).adopts_features();
         let mut request = Request::new(warden, Bound { needs, begins });
         request.memory = Worker::of_query(id).map_or(0, |it| it.needs_mb);
         request.exec = Some(Exec { id, pid, forecast });
+        if Worker::of_query(id).is_some() {
+            self.pool_sizes.on_worker(warden, pid, Instant::now());
+        }
         if Worker::of_query(id).is_some_and(|it| it.is_lasting)
             && let Some(command) = cx.clients.get(warden).and_then(|it| it.pool_command())
             && let Ok(stat) = procfs::stat(pid.0)
@@ -215,14 +217,17 @@ impl Scheduler {
             }
             let mut candidates = self.candidates(cx.cluster, CANDIDATES, now);
             if is_worker {
-                let doubtful = candidates
-                    .iter_mut()
-                    .filter(|it| self.balancer.pools.doubts(it));
+                let doubtful = (candidates.iter()).filter(|it| self.balancer.ledger.doubts(it));
                 self.placements.resume_at =
-                    self.fresh_loads.refresh(doubtful, &mut self.actions, now);
+                    (self.fresh_loads).query(doubtful.map(|it| it.node), &mut self.actions, now);
                 if self.placements.resume_at.is_some() {
                     continue;
                 }
+            }
+            // A new pool may need the memory of all nodes.
+            let worker = self.placements.pending.get(&id).and_then(Request::worker);
+            if !worker.is_some_and(|it| it.is_lasting) {
+                self.avoid_spare_nodes(cx.cluster, &mut candidates, now);
             }
             if let Some(request) = self.placements.pending.get_mut(&id) {
                 (request.candidates, request.attempts) = (candidates, 0);
@@ -261,9 +266,9 @@ impl Scheduler {
     }
 
     pub(super) fn collect_exits(&mut self, now: Instant) {
-        let time = self.time(now);
+        self.balancer.ledger.advance(self.time(now));
         for (pid, node) in self.workload.take_exits() {
-            self.balancer.pools.remove(pid.arg(), time);
+            self.balancer.ledger.remove(pid.arg());
             self.trials.on_exit(pid);
             if let Some(node) = node {
                 self.balancer.ended_at(node);

@@ -3,9 +3,11 @@
 use std::io;
 use std::net::Ipv4Addr;
 
+use serde::Serialize;
+
 use super::{LEASES, Server};
 use crate::event::local::Turn;
-use crate::node::clients::{ClientId, Message, OUTSIDE_ERROR, Role};
+use crate::node::clients::{ClientId, Message, OUTSIDE_ERROR, Role, is_trusted};
 use crate::node::cluster::Context;
 use crate::node::events::log_migration;
 use crate::node::net::{Dialed, Requester};
@@ -62,11 +64,15 @@ impl Server {
                     self.sched.expect_needs(client, needs)
                 }
                 Incoming::Extension(Event::Disperse) => self.disperse(client, peer.uid),
+                Incoming::Extension(Event::Pack(targets)) if is_trusted(peer.uid) => {
+                    self.sched.order_packing(targets)
+                }
                 Incoming::Extension(Event::Links) => {
-                    let links = self.sched.links().measured();
-                    if let Err(client) = self.clients.send_verbatim(client, &links, None) {
-                        self.disconnect(client);
-                    }
+                    self.send_verbatim(client, &self.sched.links().measured())
+                }
+                Incoming::Extension(Event::Refuge(request)) => {
+                    let node = self.sched.refuge(&self.cluster, request);
+                    self.send_verbatim(client, &node);
                 }
                 Incoming::Extension(event) => {
                     if let Event::Process {
@@ -82,6 +88,12 @@ impl Server {
             }
         }
         Ok(())
+    }
+
+    fn send_verbatim(&mut self, client: ClientId, body: &impl Serialize) {
+        if let Err(client) = self.clients.send_verbatim(client, body, None) {
+            self.disconnect(client);
+        }
     }
 
     /// Passes a request to its subsystem, and returns the immediate reply, if any.
@@ -131,6 +143,7 @@ impl Server {
             }
             ToMosd::Migrated(migration) => {
                 log_migration(cluster, peer.uid, &migration);
+                self.sched.on_migrated(cluster, &migration);
                 self.monitor.record(peer.uid, migration);
             }
             ToMosd::Shake => {
