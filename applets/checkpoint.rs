@@ -1,5 +1,7 @@
 //! What `mosrun` says of checkpoints: what one has open (`-I`), and other files in place of those (`-O`).
 
+pub mod series;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
@@ -10,10 +12,12 @@ use crate::home::saved::files::What as Single;
 use crate::home::saved::tree::{Descriptor, Thing, Tree, What};
 use crate::home::saved::{Checkpoint, Head};
 use crate::sys::launch::plain;
+use crate::sys::limits::{self, RLIMIT_NOFILE};
 use crate::sys::unix;
 
 use crate::applets::common::visible;
 use crate::applets::encoding::Encoding;
+use crate::applets::workers;
 
 /// Descriptors and files, as `1=out,2=errors`; with another sign in front, that one is between them.
 ///
@@ -48,6 +52,18 @@ pub fn warn(name: &str, wanted: &Checkpoints) {
         let _ = writeln!(
             io::stderr(),
             "{name}: WARNING: no write-access in checkpoint directory!"
+        );
+    }
+    // A restart holds both ends of a Python worker's two pipes, and each pipe itself, above the parent's fds.
+    const FDS_PER_WORKER: u64 = 8;
+    let workers = workers::inherited().filter(|_| are_wanted);
+    let needed = workers.map_or(0, |it| FDS_PER_WORKER * u64::from(it.get()));
+    if let Ok((_, hard)) = limits::own(RLIMIT_NOFILE)
+        && hard < needed
+    {
+        let _ = writeln!(
+            io::stderr(),
+            "{name}: warning: a restart of this job may need {needed} open files, but \"ulimit -Hn\" is {hard}"
         );
     }
 }

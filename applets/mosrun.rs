@@ -74,13 +74,7 @@ fn start(name: &str, command: Command, batch: BatchOptions, args: &[OsString]) -
     let mut wanted = parse(beginning(&wishes), &mut job, &args[1..]).and_then(|mut wanted| {
         job.batch.finish(&mut wanted)?;
         job.queued.check(&wanted, job.batch.is_native())?;
-        let is_checkpoint = matches!(wanted, Wanted::Restart(..) | Wanted::Inspect(..));
-        let option = (job.workers.map(|_| "--workers")).or(job.record_option());
-        if let Some(option) = option.filter(|_| is_checkpoint || job.is_batch_job()) {
-            return mistake(format!(
-                "{option} cannot be used with -R, -I or a batch job"
-            ));
-        }
+        job.check_workers(&wanted)?;
         if let Wanted::Run(options) | Wanted::Queue(_, options) = &mut wanted {
             insist(&wishes, options)?;
             // A batch job's paths are those of its node.
@@ -121,6 +115,7 @@ fn start(name: &str, command: Command, batch: BatchOptions, args: &[OsString]) -
         Ok(Wanted::Restart(file, others, mut place)) => {
             journal::note(&paths, &said(name, &args[1..]));
             leave_wrapper(&mut place)
+                .and_then(|()| job.prepare_restart(&file, &place))
                 .and_then(|()| job.place_restart(&mut place))
                 .map_err(|error| (NOT_STARTED, plain(&error)))
                 .and_then(|()| restart(&file, &others, &place))

@@ -4,13 +4,13 @@ use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::batch::cluster;
 use crate::config::Paths;
 use crate::home::bound;
 use crate::home::launch::{self, Location, Options};
-use crate::home::program::imply_survive;
+use crate::home::program::{imply_survive, set_parent_of_workers};
 use crate::home::summary::{self, Display, Format};
 use crate::wire::again::with_mosd;
 use crate::wire::cpu::needs::Limit;
@@ -18,7 +18,7 @@ use crate::wire::queue::{Allowed, Ticket};
 
 use super::batch::{BatchOptions, Failure, Start, connect, exclude, not_started};
 use super::queueing::{Placement, QueueOptions, Retries};
-use super::{Mistake, report};
+use super::{Mistake, Wanted, mistake, report};
 use crate::applets::common::leave_wrapper;
 use crate::applets::workers::{self, Workers, tool};
 use crate::applets::{job_ids, nproc};
@@ -239,6 +239,36 @@ impl JobOptions {
             Err(_) => {}
         }
         Ok(())
+    }
+
+    /// Fails if `--workers` or an option that goes with it does not suit what is `wanted`.
+    pub(super) fn check_workers(&self, wanted: &Wanted) -> Result<(), Mistake> {
+        let option = (self.workers.map(|_| "--workers")).or(self.record_option());
+        let changes_job = matches!(self.workers, Some(Workers::Exactly(_)))
+            || self.workers.is_some()
+                && (self.declines_survive || self.retries_tasks || self.has_local_counts);
+        match option {
+            Some(option) if matches!(wanted, Wanted::Inspect(..)) || self.is_batch_job() => {
+                mistake(format!("{option} cannot be used with -I or a batch job"))
+            }
+            _ if matches!(wanted, Wanted::Restart(..)) && changes_job => {
+                mistake("the number of workers and their protection come from the checkpoint")
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Applies `--workers` and the options for a summary to the restart of `file`.
+    pub(super) fn prepare_restart(&self, file: &Path, options: &Options) -> io::Result<()> {
+        if self.workers.is_some() {
+            set_parent_of_workers();
+            // The job may load further modules of the hook, and this machine may lack them.
+            workers::export_python_hook()?;
+        }
+        self.request_summary(&Options {
+            program: vec!["-R".into(), file.into()],
+            ..options.clone()
+        })
     }
 
     /// Waits until a restarted job may run, and sets its start node.

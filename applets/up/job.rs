@@ -8,14 +8,19 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use libc::{SIGALRM, SIGURG, SIGXCPU};
 
+use super::job_options::{self, Job};
 use super::link::Link;
 use super::protocol::Request;
+use super::saving::Saving;
 use super::setup::{self, Node, Options};
 use super::slurm::{self, Allocation};
+use crate::applets::checkpoint::series::Mosd;
 use crate::applets::common::{announce, fail};
 use crate::applets::{mosrun, workers};
 use crate::config::Paths;
@@ -31,10 +36,12 @@ pub const SIGNALS: [i32; 9] = [
     SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM, SIGURG, SIGXCPU,
 ];
 pub const KEYBOARD_SIGNALS: [i32; 2] = [SIGINT, SIGQUIT];
+/// A scheduler signals the processes of a job one after the other, within this time.
+const SIGNAL_SPREAD: Duration = Duration::from_millis(200);
 
-/// `words` are the arguments of `mosrun --workers`. Returns the exit status.
-pub fn run(options: &Options, words: &[OsString]) -> i32 {
-    exit_status(leave_job().and_then(|()| run_on_cluster(options, words)))
+/// Returns the exit status.
+pub fn run(options: &Options, request: &job_options::Request) -> i32 {
+    exit_status(leave_job().and_then(|()| run_on_cluster(options, request)))
 }
 
 /// Reports an error, and imitates a death by SIGINT.
@@ -67,18 +74,19 @@ pub fn leave_job() -> io::Result<()> {
     Ok(())
 }
 
-fn run_on_cluster(options: &Options, words: &[OsString]) -> io::Result<ExitStatus> {
+fn run_on_cluster(options: &Options, request: &job_options::Request) -> io::Result<ExitStatus> {
     let kept = Paths::from_env();
     if options.hosts.is_empty() && !slurm::is_in_job() && kept.secret().exists() {
-        return run_on_kept(&kept, options, words);
+        return run_on_kept(&kept, options, request);
     }
     let allocation = options
         .hosts
         .is_empty()
         .then(Allocation::enter)
         .transpose()?;
+    let job = request.prepare(Mosd::New)?;
     let mut nodes = without_stdout(|| setup::temporary(options, allocation))?;
-    let status = execute_on(&mut nodes, words);
+    let status = execute_on(&mut nodes, &job);
     await_jobs(&nodes[0].link);
     // Node 1 is first, so that it does not report the others as lost.
     drop(nodes.remove(0));
@@ -87,6 +95,7 @@ fn run_on_cluster(options: &Options, words: &[OsString]) -> io::Result<ExitStatu
             let _ = std::thread::Builder::new().spawn_scoped(scope, || drop(node));
         }
     });
+    job.saving.iter().for_each(|it| it.on_exit());
     status
 }
 
@@ -98,8 +107,12 @@ pub fn await_jobs(home: &Link) {
     }
 }
 
-/// Becomes the command, and returns only if mosrun does.
-fn run_on_kept(paths: &Paths, options: &Options, words: &[OsString]) -> io::Result<ExitStatus> {
+/// Becomes the command, unless this process has to hold its lock file or to handle its signals.
+fn run_on_kept(
+    paths: &Paths,
+    options: &Options,
+    request: &job_options::Request,
+) -> io::Result<ExitStatus> {
     if options.port.is_some() || options.interfaces.is_some() {
         return Err(io::Error::other(
             "--port and --interface apply only to a new cluster; name its hosts",
@@ -108,7 +121,14 @@ fn run_on_kept(paths: &Paths, options: &Options, words: &[OsString]) -> io::Resu
     if !paths.is_system() && paths.up_option().is_some() {
         set_variable("PATH", Some(&path_with_commands(paths)));
     }
-    let status = mosrun::run(&[&["mosrun".into(), "--workers".into()], words].concat());
+    let job = request.prepare(Mosd::Running)?;
+    if job.is_restart || job.saving.as_ref().is_some_and(|it| it.saves_on_term) {
+        let status = execute(paths, &job, block_signals()?, || {});
+        job.saving.iter().for_each(|it| it.on_exit());
+        return status;
+    }
+    (job.saving.iter()).for_each(|it| it.on_start(paths, std::process::id() as i32));
+    let status = mosrun::run(&[&["mosrun".into(), "--workers".into()], &job.words[..]].concat());
     Ok(ExitStatus::from_raw(status << 8))
 }
 
@@ -129,10 +149,10 @@ pub fn block_signals() -> io::Result<SignalFd> {
     SignalFd::new(&[&SIGNALS[..], &[SIGCHLD]].concat())
 }
 
-fn execute_on(nodes: &mut [Node], words: &[OsString]) -> io::Result<ExitStatus> {
+fn execute_on(nodes: &mut [Node], job: &Job) -> io::Result<ExitStatus> {
     let paths = nodes[0].link.facts.paths();
     let mut running = Vec::from_iter(nodes);
-    execute(&paths, words, block_signals()?, || {
+    execute(&paths, job, block_signals()?, || {
         running.retain_mut(|Node { member, link }| {
             let Some(why) = link.failure() else {
                 return true;
@@ -148,7 +168,7 @@ fn execute_on(nodes: &mut [Node], words: &[OsString]) -> io::Result<ExitStatus> 
 /// Runs the command on the node of `paths`, and calls `on_signal` whenever a child may have exited.
 pub fn execute(
     paths: &Paths,
-    words: &[OsString],
+    job: &Job,
     mut signals: SignalFd,
     mut on_signal: impl FnMut(),
 ) -> io::Result<ExitStatus> {
@@ -156,21 +176,40 @@ pub fn execute(
     spawn::with_signal_mask(&mut mosrun, signals.before());
     with_initial_dispositions(&mut mosrun);
     spawn::dies_with_us(&mut mosrun, SIGKILL);
-    let mut command = mosrun.args(words).spawn()?;
-    let mut group = GroupSignals::new();
+    let mut command = mosrun.args(&job.words).spawn()?;
+    let (pid, mut group) = (command.id() as i32, GroupSignals::new());
+    job.saving.iter().for_each(|it| it.on_start(paths, pid));
+    let mut saver = None;
     loop {
         on_signal();
         if let Some(status) = command.try_wait()? {
             return Ok(status);
         }
         let _ = socket::wait_readable(&signals, Duration::from_secs(3600));
-        let pid = command.id() as i32;
         let group_of = |pid| rustix::process::getpgid(rustix::process::Pid::from_raw(pid));
         while let Some(signal) = signals.take() {
-            if signal != SIGCHLD && !(group.take(signal) && group_of(pid) == group_of(0)) {
-                let _ = unix::kill(pid, signal);
+            let saving = (job.saving.as_ref()).filter(|it| it.saves_on_term && signal == SIGTERM);
+            if saving.is_some() {
+                std::thread::sleep(SIGNAL_SPREAD);
+            }
+            // A job that has got the signal itself may be ending, and its checkpoint would be useless.
+            if signal == SIGCHLD || group.take(signal) && group_of(pid) == group_of(0) {
+                continue;
+            }
+            match saving {
+                Some(saving) => save_in_background(saving, &mut saver),
+                None => drop(unix::kill(pid, signal)),
             }
         }
+    }
+}
+
+/// Does nothing while an earlier `saver` is running.
+fn save_in_background(saving: &Arc<Saving>, saver: &mut Option<JoinHandle<()>>) {
+    if saver.as_ref().is_none_or(JoinHandle::is_finished) {
+        let saving = Arc::clone(saving);
+        let spawned = std::thread::Builder::new().spawn(move || saving.stop("of SIGTERM"));
+        *saver = (spawned.inspect_err(|why| eprintln!("mos up: cannot save the job: {why}"))).ok();
     }
 }
 
@@ -183,10 +222,12 @@ fn path_with_commands(paths: &Paths) -> OsString {
 }
 
 fn mosrun(paths: &Paths) -> Command {
-    let path = path_with_commands(paths);
     let mut mosrun = Command::new("/proc/self/exe");
     mosrun.arg0("mosrun").arg("--workers");
-    mosrun.env("MOSIX_ROOT", paths.root()).env("PATH", path);
+    if paths.is_temporary() {
+        let path = path_with_commands(paths);
+        mosrun.env("MOSIX_ROOT", paths.root()).env("PATH", path);
+    }
     mosrun
 }
 

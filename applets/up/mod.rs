@@ -22,6 +22,7 @@ mod protocol;
 mod rejoin;
 mod roster;
 mod routes;
+mod saving;
 mod setup;
 mod slurm;
 mod teardown;
@@ -146,6 +147,9 @@ pub fn command_up() -> Command {
         .args(join::args())
         .group(join::home_group())
         .args(job_options::args())
+        .group(job_options::group())
+        .args(saving::args())
+        .groups(saving::groups())
         .arg(
             Arg::new("COMMAND")
                 .last(true)
@@ -163,7 +167,10 @@ pub fn command_up() -> Command {
   mos up --sbatch '-t 60 -c 32' --jobs 4 -- python3 job.py
                                        From a login node: submit jobs as needed
   mos up --via login --sbatch '-t 60 -c 32' -- python3 job.py
-                                       The same from a laptop, through ssh",
+                                       The same from a laptop, through ssh
+  mos up beta gamma -C run -A60 -- python3 job.py
+                                       Save the job every hour
+  mos up beta gamma --continue run     Continue it after mos up --save run, or a crash",
         )
 }
 
@@ -368,12 +375,19 @@ fn run(
         .unwrap_or_default()
         .cloned()
         .collect();
+    if let Ok(Some(series)) = matches.try_get_one::<String>("save") {
+        return saving::save(series).map_or_else(|error| fail(&name, error), |()| 0);
+    }
     limits::warn(&name, matches.try_contains_id("home").unwrap_or(false));
-    if let Some(status) = join::run(&matches) {
+    let request = match job_options::Request::of(&matches).transpose() {
+        Ok(request) => request,
+        Err(error) => return job::exit_status(Err(error)),
+    };
+    if let Some(status) = join::run(&matches, request.as_ref()) {
         return status;
     }
-    if let Some(words) = job_options::with_command(&matches) {
-        return job::run(&options(&hosts, &matches), &words);
+    if let Some(request) = request {
+        return job::run(&options(&hosts, &matches), &request);
     }
     let locked = scope.paths().and_then(|_| scope.lock());
     let done = locked.and_then(|_lock| action(scope, &hosts, &matches));

@@ -5,7 +5,10 @@
 
 use std::fmt;
 use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
+use std::path::Path;
 
 use super::{Paths, rejoin};
 use crate::sys::{procfs, unix};
@@ -15,6 +18,8 @@ pub(crate) const PREFIX: &str = "mos-up-";
 /// The arguments of an agent, after the name of the program, begin with these.
 pub(crate) const AGENT_ARGUMENTS: [&str; 3] = ["up", "--agent", "--temporary"];
 pub(crate) const SLURM_JOB_ID: &str = "SLURM_JOB_ID";
+/// Lists the symbolic links to a node's directory, one on each line.
+const LINKS: &str = "up.links";
 /// The number of characters of a command line that a list shows.
 const COMMAND_WIDTH: usize = 100;
 
@@ -82,6 +87,36 @@ impl Paths {
     pub(crate) fn is_temporary(&self) -> bool {
         let name = self.root().file_name().unwrap_or_default();
         name.as_encoded_bytes().starts_with(PREFIX.as_bytes())
+    }
+
+    /// Makes the pathname of a `former` temporary node lead to this one, unless it is still in use.
+    /// Fails with `AlreadyExists` if it belongs to another user.
+    pub(crate) fn link_from(&self, former: &Path) -> io::Result<()> {
+        match former.symlink_metadata() {
+            Ok(it) if it.uid() != unix::euid() => return Err(io::ErrorKind::AlreadyExists.into()),
+            Ok(_) if former.exists() => return Ok(()),
+            Ok(_) => fs::remove_file(former)?,
+            Err(_) => {
+                let parent = former.parent().unwrap_or(former);
+                (fs::DirBuilder::new().recursive(true).mode(0o700)).create(parent)?;
+            }
+        }
+        if self.is_temporary() {
+            let list = self.root().join(LINKS);
+            let mut list = fs::File::options().append(true).create(true).open(list)?;
+            list.write_all(&[former.as_os_str().as_bytes(), b"\n"].concat())?;
+        }
+        symlink(fs::canonicalize(self.root())?, former)
+    }
+
+    /// Removes the directory of a temporary node, and the links to it.
+    pub(crate) fn remove_temporary(&self) {
+        let root = fs::canonicalize(self.root()).ok();
+        let links = fs::read_to_string(self.root().join(LINKS)).unwrap_or_default();
+        for link in links.lines().filter(|it| fs::read_link(it).ok() == root) {
+            let _ = fs::remove_file(link);
+        }
+        let _ = fs::remove_dir_all(self.root());
     }
 }
 

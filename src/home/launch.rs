@@ -456,7 +456,8 @@ fn has_workers(options: &Options) -> bool {
 fn announce_workers(options: &Options) {
     // It always fails.
     let announce = |what| drop(warden::Announce(what).send());
-    if has_workers(options) {
+    // A restart has no program. Its mover tells the warden when the workers exist.
+    if has_workers(options) && !options.program.is_empty() {
         announce(Announcement::Job);
     }
     if implies_survive() {
@@ -560,7 +561,7 @@ fn outside(options: &Options, has_summary: bool) -> io::Result<UnixStream> {
         }
     };
     let strict = options.unsupported.is_some();
-    let has_workers = std::env::var_os(WORKERS).is_some();
+    let has_workers = std::env::var_os(WORKERS).is_some() || is_parent_of_workers();
     let optional = [strict, births, spreads || has_workers, stays];
     rules.extend(interception::rules(intercept, optional));
     if intercept && self::has_workers(options) && seccomp::can_wait_killable() {

@@ -25,6 +25,7 @@ pub(crate) mod file_status;
 pub mod filesystems;
 pub(crate) mod heap;
 pub mod holes;
+pub(crate) mod identity;
 pub mod ids;
 pub mod inject;
 pub mod inodes;

@@ -65,6 +65,7 @@ mod recovery_home;
 mod remote_state;
 mod repeats;
 mod restart_safety;
+mod saved_jobs;
 mod scale;
 mod shared_memory;
 mod shared_storage;

@@ -41,3 +41,14 @@ fn root_joins_with_the_default_capabilities_of_a_container() {
 fn the_instructions_for_a_login_are_shown() {
     expect("banner", &["with a host", "with --via"]);
 }
+
+#[test]
+fn a_job_is_saved_and_continued_on_other_nodes() {
+    let lines = [
+        "it is saved and stopped",
+        "it continues on another node, until SIGTERM",
+        "it survives the loss of a server",
+        "nothing is left",
+    ];
+    expect("saving", &lines);
+}

@@ -12,6 +12,7 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
 import isolation
@@ -25,6 +26,7 @@ PAUSE_SECONDS = 16
 # The shortest outage-timeout that mos accepts.
 OUTAGE_SECONDS = 45
 RESTART_SECONDS, RESTART_CHECKS = 2, 10
+UNFINISHED = 75
 
 
 def node_file(node, name):
@@ -96,6 +98,35 @@ def drain(node):
     node_file(node, "up.joins").unlink()
 
 
+def save_and_restart(job, checkpoint):
+    """Returns the new first process, which writes to the same pipes."""
+    tools = Path(os.environ["MOS_PLAYGROUND"], "bin")
+    with ExitStack() as stack:
+        stdout, stderr = (
+            stack.enter_context(open(f"/proc/self/fd/{it.fileno()}", "wb"))
+            if it
+            else subprocess.DEVNULL
+            for it in (job.stdout, job.stderr)
+        )
+        save = ["--exit-status", str(UNFINISHED), str(job.pid), "chkexit"]
+        # A refusal appears as a difference in standard error.
+        saved = subprocess.run(
+            [tools / "mosmigrate", *save],
+            stdout=subprocess.DEVNULL,
+            stderr=stderr,
+            check=False,
+        )
+        if saved.returncode != 0 or job.wait() != UNFINISHED:
+            return job
+        return subprocess.Popen(
+            [tools / "mosrun", "-R", checkpoint],
+            stdin=subprocess.DEVNULL,
+            stdout=stdout,
+            stderr=stderr,
+            start_new_session=True,
+        )
+
+
 class Gate:
     """See program.Program."""
 
@@ -105,6 +136,8 @@ class Gate:
         # What ends a failure that lasts for a while, and when.
         self.ending, self.end_time = None, 0
         self.restart = None
+        # The job's first process, which a restart replaces.
+        self.job = None
         self.older_pids = set(processes.all_pids())
         if failure == "cut":
             for node in 1, *SERVERS:
@@ -129,6 +162,9 @@ class Gate:
 
     def fail(self, node):
         self.was_remote = count_guests(node) > 0
+        if self.failure == "restart":
+            self.job = save_and_restart(self.job, self.path / "saved.1")
+            return
         if self.failure == "none" or not self.was_remote:
             return
         if self.failure == "drain":
@@ -193,7 +229,8 @@ def run(request, gate):
     deadline = time.monotonic() + request["timeout"]
     deadline += OUTAGE_SECONDS * (request["failure"] in SLOW_FAILURES)
     job = start(request)
-    outputs = {job.stdout: b"", job.stderr: b""}
+    stdout, stderr = job.stdout, job.stderr
+    outputs = {stdout: b"", stderr: b""}
     pipes = [it for it in outputs if it]
     while (pipes or job.poll() is None) and time.monotonic() < deadline:
         is_idle = pipes and (not gate or gate.is_open)
@@ -207,14 +244,16 @@ def run(request, gate):
                 pipes.remove(pipe)
                 pipe.close()
         if gate:
+            gate.job = job
             gate.poll()
+            job = gate.job
     status = None if pipes else job.poll()
     if gate:
         gate.end_failure()
     return {
         "status": status,
-        "stdout": outputs[job.stdout].decode(errors="replace"),
-        "stderr": outputs[job.stderr].decode(errors="replace"),
+        "stdout": outputs[stdout].decode(errors="replace"),
+        "stderr": outputs[stderr].decode(errors="replace"),
         "processes": list_remaining(request["directory"]) if status is None else [],
         "was_remote": bool(gate and gate.was_remote),
         "has_loss": bool(gate and gate.has_loss),

@@ -148,10 +148,9 @@ class Cluster:
             raise ClusterError(f"{program.preparation} has failed")
         command, changes = program.command, {}
         if not is_native:
-            command, gate = (
-                ["mosrun", *program.options, *command],
-                str(scratch / "gate"),
-            )
+            gate = str(scratch / "gate")
+            name = ["-C", f"{gate}/saved"] * (program.failure == "restart")
+            command = ["mosrun", *name, *program.options, *command]
             changes.update(failure=program.failure, cpus=None)
             changes.update(gate=gate, environment={"GATE": gate})
         if program.has_output_file:

@@ -26,7 +26,8 @@ class Program:
     options: list
     # The status of a native run. Any other shows a mistake in the script. None permits all.
     status: "int | None"
-    # "none", one of LOSSES, or "drain": the guests are frozen, and thawed on another server.
+    # "none", one of LOSSES, "drain": the guests are frozen, and thawed on another server,
+    # or "restart": the job exits with a checkpoint, and continues from that.
     failure: str = "none"
     # Variables for both runs, and further ones for the native run. In the values,
     # "{directory}" stands for the working directory, and "{tools}" for the family's tools.

@@ -59,6 +59,16 @@ fn processes_outlive_the_time_limits_of_jobs() {
 }
 
 #[test]
+fn a_saved_job_continues_in_other_allocations() {
+    let lines = [
+        "exhausted CPU hours save the job",
+        "it continues in a batch job",
+        "it continues in smaller allocations",
+    ];
+    expect_with_sbatch("saving", &lines);
+}
+
+#[test]
 fn jobs_are_submitted_from_a_laptop() {
     let lines = [
         "a rejection is reported",

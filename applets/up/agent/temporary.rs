@@ -117,7 +117,7 @@ impl Drop for Node {
             kill_jobs(&self.paths);
         }
         cleanup::kill_descendants();
-        let _ = fs::remove_dir_all(self.paths.root());
+        self.paths.remove_temporary();
     }
 }
 
@@ -169,7 +169,7 @@ fn remove_stale(parent: &Path, prefix: &str) {
             && entry.path().join(MARKER).exists()
             && let Ok(true) = File::open(entry.path()).and_then(|it| unix::try_lock(&it))
         {
-            let _ = fs::remove_dir_all(entry.path());
+            Paths::under(entry.path()).remove_temporary();
         }
     }
 }

@@ -1,12 +1,12 @@
 //! Sets up node 1 of a cluster that machines join, and runs a command on it.
 
-use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::ExitStatus;
+use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -18,14 +18,16 @@ use crate::allocations::listener::Listener;
 use crate::allocations::manager::{self, Access, Event, FirstNode, Lack, Manager, Submitter};
 use crate::allocations::members::Members;
 use crate::allocations::messages::Slot;
+use crate::applets::checkpoint::series::Mosd;
 use crate::applets::common::named;
 use crate::applets::up::interface::Interfaces;
 use crate::applets::up::link::Link;
 use crate::applets::up::ports::{self, Port};
 use crate::applets::up::protocol::{Facts, Files, Request};
 use crate::applets::up::roster::{FIRST, Roster};
+use crate::applets::up::saving::Saving;
 use crate::applets::up::verify::{self, CpuLack};
-use crate::applets::up::{Scope, is_program, job};
+use crate::applets::up::{Scope, is_program, job, job_options};
 use crate::config::links::Route;
 use crate::config::{Paths, Ports, Secret, joining, rejoin};
 use crate::sys::socket;
@@ -64,26 +66,32 @@ pub fn settings(file: &JoinFile) -> Files {
     ]
 }
 
-/// `program` is the first of the user's words after `--`, and `words` are the arguments of mosrun.
-pub fn run_command(
-    options: Options,
-    program: &OsStr,
-    words: &[OsString],
-) -> io::Result<ExitStatus> {
+pub fn run_job(mut options: Options, request: &job_options::Request) -> io::Result<ExitStatus> {
     job::leave_job()?;
     // The user would otherwise learn this after the wait in the queue.
-    let program = program.to_string_lossy();
-    if !program.starts_with('-') && !is_program(&program) {
+    if let Some(program) = request.program.as_ref().map(|it| it.to_string_lossy())
+        && !program.starts_with('-')
+        && !is_program(&program)
+    {
         return Err(io::Error::other(format!("{program}: command not found")));
+    }
+    let job = request.prepare(Mosd::New)?;
+    options.manager.is_portable = job.is_portable;
+    if let Some(saving) = job.saving.as_ref().map(Arc::downgrade) {
+        let stop = |it: Arc<Saving>| it.stop("the CPU hours are used up");
+        options.manager.save_job = Some(Box::new(move || saving.upgrade().map_or((), stop)));
     }
     let login = options.via.as_deref().map(Login::open).transpose()?;
     // Threads and Slurm's commands inherit the mask, so Ctrl-C cannot lose the ID of a new job.
     let mut signals = job::block_signals()?;
     let home = Home::start(Link::local(Scope::Temporary)?, login, options)?;
-    match home.await_start(&mut signals)? {
+    let status = match home.await_start(&mut signals)? {
         Some(signal) => Ok(ExitStatus::from_raw(signal)),
-        None => job::execute(&home.paths, words, signals, || {}),
-    }
+        None => job::execute(&home.paths, &job, signals, || {}),
+    };
+    drop(home);
+    job.saving.iter().for_each(|it| it.on_exit());
+    status
 }
 
 /// Ports that node 1's mosd can use, at least one.

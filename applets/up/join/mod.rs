@@ -16,8 +16,9 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, value_parser};
 
+use super::job;
+use super::job_options::Request;
 use super::roster::MAX_NODES;
-use super::{job, job_options};
 use crate::allocations::{manager, slurm};
 use crate::applets::common::fail;
 use crate::config::outage;
@@ -125,7 +126,7 @@ pub fn args() -> Vec<Arg> {
 }
 
 /// Returns the exit status, or `None` if the command line has none of these options.
-pub fn run(matches: &ArgMatches) -> Option<i32> {
+pub fn run(matches: &ArgMatches, request: Option<&Request>) -> Option<i32> {
     let status = |result: io::Result<()>| result.map_or_else(|error| fail("mos up", error), |()| 0);
     if let Some(file) = matches.try_get_one::<PathBuf>("join").ok()? {
         let options = node::Options {
@@ -143,10 +144,6 @@ pub fn run(matches: &ArgMatches) -> Option<i32> {
         return None;
     }
     let time = |name, default| matches.get_one(name).copied().unwrap_or(default);
-    let words = job_options::with_command(matches);
-    // Options of mosrun may also follow `--`.
-    let mut options = words.iter().flatten().map(|it| it.to_string_lossy());
-    let portability = options.rfind(|it| it == "--portable" || it == "--no-portable");
     let options = home::Options {
         sbatch: matches.get_one("sbatch").cloned(),
         via: matches.get_one("via").cloned(),
@@ -158,14 +155,14 @@ pub fn run(matches: &ArgMatches) -> Option<i32> {
             cpu_hours: matches.get_one("cpu-hours").copied(),
             idle_timeout: time("idle-timeout", IDLE_TIMEOUT),
             home_timeout: time("home-timeout", HOME_TIMEOUT),
-            has_command: words.is_some(),
-            is_portable: portability.is_some_and(|it| it == "--portable"),
+            has_command: request.is_some(),
+            is_portable: false,
+            save_job: None,
             is_quiet: matches.get_flag("quiet"),
         },
     };
-    let program = matches.get_one::<std::ffi::OsString>("COMMAND");
-    Some(match words.zip(program) {
-        Some((words, program)) => job::exit_status(home::run_command(options, program, &words)),
+    Some(match request {
+        Some(request) => job::exit_status(home::run_job(options, request)),
         None => status(kept::start(options)),
     })
 }

@@ -21,6 +21,8 @@ pub struct Options {
     pub has_command: bool,
     pub is_portable: bool,
     pub is_quiet: bool,
+    /// Saves and ends the command, if it has checkpoints. It returns after a failure too.
+    pub save_job: Option<Box<dyn FnOnce() + Send>>,
 }
 
 /// A cluster whose only node is node 1.

@@ -95,6 +95,16 @@ impl Manager {
         }
     }
 
+    /// Begins to save the command when the CPU hours are used up. The nodes drain only if that fails.
+    pub(super) fn is_saving_job(&mut self) -> bool {
+        if self.policy.halt() == Some(Halt::CpuHours)
+            && let Some(save) = self.options.save_job.take()
+        {
+            self.saver = std::thread::Builder::new().spawn(save).ok();
+        }
+        self.saver.as_ref().is_some_and(|it| !it.is_finished())
+    }
+
     /// `mos up --resume` removes that file.
     pub(super) fn follow_halt_file(&mut self) {
         let file = joining::halt_file(&self.paths);

@@ -72,6 +72,8 @@ pub struct Manager {
     status: Status,
     /// When the cluster ends at the latest.
     stops_at: Option<Instant>,
+    /// Runs [`Options::save_job`].
+    saver: Option<std::thread::JoinHandle<()>>,
 }
 
 impl Manager {
@@ -116,6 +118,7 @@ impl Manager {
             has_had_node: false,
             has_halt_file: false,
             stops_at: None,
+            saver: None,
             options,
             paths,
             events,
@@ -233,7 +236,7 @@ impl Manager {
         self.remove_lost();
         let nodes = Vec::from_iter(self.members.all.values().filter_map(|it| self.describe(it)));
         self.status.check_deadlines(&nodes);
-        let decision = self.policy.decide(&View {
+        let mut decision = self.policy.decide(&View {
             now: self.now(),
             demand_at_home: match self.has_had_node {
                 true => (self.demand.computing + self.demand.frozen) as f64,
@@ -242,6 +245,9 @@ impl Manager {
             pending: self.jobs.as_ref().map_or(0, Jobs::pending),
             nodes: &nodes,
         });
+        if self.is_saving_job() {
+            decision.drains.retain(|it| it.1 != Cause::CpuHours);
+        }
         for (instance, member) in &mut self.members.all {
             member.order(
                 decision

@@ -121,7 +121,7 @@ impl Manager {
     }
 
     fn halt_line(&self) -> Option<String> {
-        if self.relay_is(State::Lost) {
+        if self.relay_is(State::Lost) || self.saver.as_ref().is_some_and(|it| !it.is_finished()) {
             return None;
         }
         let why = match self.policy.halt().filter(|_| !self.has_failed_to_start())? {

@@ -78,17 +78,29 @@ pub fn has_children(pid: i32) -> bool {
     procfs::children(pid).is_ok_and(|children| children.into_iter().any(|child| !asks(child)))
 }
 
-/// The warning to print if this node could not give processes their PIDs back.
-pub fn restart_warning() -> Option<String> {
+/// The mosd that a restart will use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mosd {
+    Running,
+    /// This user has yet to start it.
+    New,
+}
+
+/// Whether this process could give the processes of a tree their PIDs back.
+pub(crate) fn can_restore_pids(mosd: Mosd) -> bool {
     let may_restore = |pid| Credentials::of(pid).map(|it| it.may_restore());
     let mosd_may_restore = || {
         let mosd = Client::connect(&Paths::from_env()).and_then(|it| socket::peer(&it));
         mosd.is_ok_and(|mosd| may_restore(mosd.pid).unwrap_or(mosd.uid == 0))
     };
-    let is_restartable = may_restore(process::pid()).unwrap_or(false)
-        || mosd_may_restore()
-        || probe::can_create_pid_namespace();
+    may_restore(process::pid()).unwrap_or(false)
+        || mosd == Mosd::Running && mosd_may_restore()
+        || probe::can_create_pid_namespace()
+}
+
+/// The warning to print if this node could not give processes their PIDs back.
+pub fn restart_warning() -> Option<String> {
     let warning = "this checkpoint cannot be restarted on this node until mosd runs as root \
                    or user and PID namespaces are permitted: see \"mos check\"";
-    (!is_restartable).then(|| warning.to_owned())
+    (!can_restore_pids(Mosd::Running)).then(|| warning.to_owned())
 }

@@ -12,4 +12,5 @@ pub mod restore;
 mod save;
 mod save_tree;
 pub mod saved;
+mod sharing;
 pub(super) mod take;

@@ -10,6 +10,7 @@ use crate::home::checkpoint::saved::relocation::Relocation;
 use crate::home::checkpoint::saved::tree::record::SavedTree;
 use crate::home::checkpoint::saved::{Checkpoint, Saved, with_path};
 use crate::home::mover::interrupted::lasting;
+use crate::home::mover::roles::FromMoverExt;
 use crate::home::mover::{FromMover, register};
 use crate::image::Program;
 use crate::image::restore::replace::{self, Replacement, Shared};
@@ -122,6 +123,8 @@ fn restart_one(
     fault::point("restart.memory")?;
     let settings = saved.head.settings.clone();
     write_frame(warden, &FromMover::Becomes { pid, settings })?;
+    let mut roles = saved.job.roles.clone();
+    roles.processes.iter_mut().for_each(|it| it.pid = pid);
     let (program, threads) = (saved.program.clone(), saved.head.threads.clone());
     let locks = saved.head.files.iter();
     let locks: Vec<(i32, Lock)> = locks
@@ -140,6 +143,7 @@ fn restart_one(
     };
     let replaced = replace::replace_or_report(pid, replacement, saved.memory()?, report)?;
     lasting::go_in(&replaced, &program).map_err(report)?;
+    FromMoverExt::Restored(roles).send(warden).map_err(report)?;
     lasting::go_on(replaced, &program).map_err(report)
 }
 
@@ -186,6 +190,7 @@ fn restart_tree(
         lasting::go_in(&replaced, program).map_err(of)?;
         stand.push((replaced, program));
     }
+    FromMoverExt::Restored(saved.job.roles.clone()).send(warden)?;
     for (replaced, program) in stand {
         lasting::go_on(replaced, program)?;
     }
@@ -194,7 +199,7 @@ fn restart_tree(
 }
 
 /// Fails if the program may depend on features or registers that this CPU lacks.
-fn check_cpu(here: &Cpu, program: &Program) -> io::Result<()> {
+pub(super) fn check_cpu(here: &Cpu, program: &Program) -> io::Result<()> {
     match program.cpu_needs().unmet_at_restart(here) {
         None => {
             Ok((program.check_registers(cpu::xfeatures()))

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use crate::home::checkpoint::members::has_children;
+use crate::home::checkpoint::saved::job::JobRecord;
 use crate::home::checkpoint::saved::omissions::{self, Omissions};
 use crate::home::checkpoint::saved::record::Record;
 use crate::home::checkpoint::saved::series::Series;
@@ -114,6 +115,7 @@ pub(super) fn try_save(
     let Some(mut head) = checkpoint.describe(&mut stopped)? else {
         return Ok(Attempt::NeedsTree);
     };
+    checkpoint.record.job = JobRecord::of(job.pid, &[job.pid].into(), saving.then, warden)?;
     let program = checkpoint.copy_last(&mut stopped, &mut memory)?;
     checkpoint.record_files(&mut head, &program)?;
     release(stopped, saving.then, || checkpoint.commit(head, &program))?;

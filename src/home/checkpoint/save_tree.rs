@@ -11,11 +11,13 @@ use crate::home::checkpoint::members::{asks, ended, family, kin, restart_warning
 use crate::home::checkpoint::save::{self, Sink};
 use crate::home::checkpoint::saved::data_files::DataFiles;
 use crate::home::checkpoint::saved::earlier::Former;
+use crate::home::checkpoint::saved::job::JobRecord;
 use crate::home::checkpoint::saved::omissions::{self, Omissions};
 use crate::home::checkpoint::saved::tree::catalogue::Catalogue;
 use crate::home::checkpoint::saved::tree::record::Record;
 use crate::home::checkpoint::saved::tree::{Member, Tree, restorable, under_way};
 use crate::home::checkpoint::saved::unfinished::Unfinished;
+use crate::home::checkpoint::sharing::{is_shared, may_share, written_files};
 use crate::home::interface::Settings;
 use crate::home::mover::capture::paused::Paused;
 use crate::home::mover::capture::process::Process;
@@ -26,12 +28,11 @@ use crate::home::mover::capture::unprotect::Unprotected;
 use crate::home::mover::inject::stubs;
 use crate::home::mover::interrupted::begun::Begun;
 use crate::home::mover::{Other, OutJob, Saving};
-use crate::image::capture::copies;
 use crate::image::format::areas::MEMORY_DIR;
 use crate::image::format::{areas, home_attributes};
 use crate::image::store::page_file::put::Intake;
 use crate::image::transfer::copier::whole::Whole;
-use crate::image::{Area, FileArea, Kind, Program};
+use crate::image::{Area, Kind, Program};
 use crate::migrate::fault;
 use crate::migrate::outgoing::worthwhile;
 use crate::sys::errno::gone;
@@ -45,7 +46,6 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const A_MOMENT: Duration = Duration::from_millis(1);
 /// The longest for which some run on in between, to take what is under way to them.
 const A_WHILE: Duration = Duration::from_millis(64);
-const PROT_WRITE: u32 = 2;
 
 /// Takes one of a process with all that it has made, and `others`; whatever goes wrong, they run on, and no earlier checkpoint is lost.
 pub(super) fn try_save(
@@ -80,6 +80,8 @@ pub(super) fn try_save(
     }
     let mut still = taking.stop(warden)?;
     let since = Instant::now();
+    let pids = still.keys().copied().collect();
+    taking.record.job = JobRecord::of(job.pid, &pids, saving.then, warden)?;
     taking.examine(&mut still, &mut omissions)?;
     let (mut tree, mut programs) = taking.read(&mut still, &mut omissions, warning)?;
     tree.omissions = omissions;
@@ -334,7 +336,7 @@ impl<'a> Taking<'a> {
     ) -> Result<(Tree, Vec<(Program, Intake)>), Refusal> {
         let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", self.saving.file));
         let mut catalogue = Catalogue::new(&self.saving.inherited);
-        let written = written_files(still);
+        let written = written_files(still.values().flat_map(|held| &held.areas));
         let (members, images) = self.read_members(still, &mut catalogue, &written)?;
         // Refuse before reading the memory, which takes longest.
         let outline = catalogue.tree(members)?;
@@ -372,6 +374,7 @@ impl<'a> Taking<'a> {
             programs.push((program, part.intake));
         }
         catalogue.check_views()?;
+        catalogue.add_closed_memory_files(&Vec::from_iter(members.iter().map(|it| it.pid)));
         fault::point("save.read")?;
         let mut tree = catalogue.tree(members)?;
         let mut warnings = Vec::from_iter(warning.or(restorable::descriptor_shortage(&tree)));
@@ -474,28 +477,4 @@ fn inherited(settings: &Settings) -> Settings {
         nmigs: 0,
         ..settings.without_checkpoints()
     }
-}
-
-/// The device and inode of each file that has a writable shared mapping.
-fn written_files(still: &BTreeMap<i32, Paused>) -> BTreeSet<(u64, u64)> {
-    still
-        .values()
-        .flat_map(|held| &held.areas)
-        .filter(|area| area.shared && area.prot & PROT_WRITE != 0)
-        .filter_map(|area| area.file.as_ref())
-        .map(|file| (file.dev, file.inode))
-        .collect()
-}
-
-/// Whether others may see what is written there.
-fn may_share(area: &Area) -> bool {
-    area.kind == Kind::Common || area.shared
-}
-
-/// Whether an area is to be of the same memory as others again, or as its file. Of runtime data each has a copy, unless one of them writes there.
-fn is_shared(area: &Area, written: &BTreeSet<(u64, u64)>) -> bool {
-    let may_change = |file: &FileArea| {
-        written.contains(&(file.dev, file.inode)) || !copies::is_runtime_data(&file.path)
-    };
-    area.kind == Kind::Common || area.shared && area.file.as_ref().is_some_and(may_change)
 }

@@ -21,6 +21,7 @@ pub(crate) mod store;
 
 mod error;
 pub(super) mod job;
+pub(crate) mod roles;
 mod send_saved;
 
 pub use self::job::{Freeze, FromMover, Job, Leases, Other, OutJob, Saving, View, register};

@@ -19,7 +19,7 @@ const BASELINE: [&str; 18] = [
 /// The features that only some libraries require. A node without them would give other results
 /// instead of a fault. The order is part of the protocol.
 #[rustfmt::skip]
-pub(super) const CONDITIONAL: [&str; 9] = [
+pub(crate) const CONDITIONAL: [&str; 9] = [
     "avx512f", "avx512dq", "avx512cd", "avx512bw", "avx512vl", "avx512_bf16", "avx512_fp16",
     "amx_bf16", "abm",
 ];

@@ -51,6 +51,8 @@ DIMENSIONS = {
         "outage": 0.4,
         "cut": 0.2,
         "pause": 0.4,
+        # CI selects these with --only.
+        "restart": 0.001,
     },
     # In a task of the first pool or of another. Or in the parent: amid the results of the
     # first call, between the calls, or after them.

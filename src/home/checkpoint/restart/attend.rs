@@ -13,9 +13,20 @@ use crate::sys::unix::{
 use crate::sys::{numbers, process, terminal, unix};
 
 /// Those that are for the program, that tell of it, and that the kernel sends to who gives the terminal to others.
-const SIGNALS: [i32; 11] = [
-    SIGHUP, SIGINT, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM, SIGTERM, SIGWINCH, SIGCONT, SIGCHLD,
+const SIGNALS: [i32; 13] = [
+    SIGHUP,
+    SIGINT,
+    SIGQUIT,
+    SIGUSR1,
+    SIGUSR2,
+    SIGALRM,
+    SIGTERM,
+    SIGWINCH,
+    SIGCONT,
+    SIGCHLD,
     SIGTTOU,
+    libc::SIGURG,
+    libc::SIGXCPU,
 ];
 
 /// Who waits for a process.

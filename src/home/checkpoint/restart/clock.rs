@@ -14,16 +14,8 @@ use crate::sys::{namespace, process, unix};
 ///
 /// If a process or pipe cannot be created.
 pub fn keep_monotonic(checkpoint: &Checkpoint) -> io::Result<()> {
-    let saved_ns = match checkpoint {
-        Checkpoint::One(saved) => saved.program.sent.home_ns,
-        Checkpoint::Tree(saved) => {
-            let times = saved
-                .programs
-                .iter()
-                .map(|(program, _)| program.sent.home_ns);
-            times.max().unwrap_or(0)
-        }
-    };
+    let times = checkpoint.programs().into_iter().map(|it| it.sent.home_ns);
+    let saved_ns = times.max().unwrap_or(0);
     let behind_ns = saved_ns.saturating_sub(process::monotonic_ns());
     if behind_ns <= 0 {
         return Ok(());
@@ -44,7 +36,7 @@ pub fn keep_monotonic(checkpoint: &Checkpoint) -> io::Result<()> {
 }
 
 /// Tries it in a child, because a process cannot leave a user namespace that proves useless.
-fn can_advance(ns: i64) -> io::Result<bool> {
+pub(super) fn can_advance(ns: i64) -> io::Result<bool> {
     // The exit status would be lost if SIGCHLD is ignored.
     let (mut reader, mut writer) = io::pipe()?;
     let child =

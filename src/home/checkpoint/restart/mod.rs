@@ -5,6 +5,7 @@ mod apart;
 mod asking;
 mod attend;
 mod clock;
+pub(crate) mod examine;
 mod preflight;
 mod standby;
 mod tree;
@@ -23,8 +24,9 @@ use crate::home::checkpoint::saved::{
     Checkpoint, Saved, files, is_damaged, private, stamp, with_path,
 };
 use crate::home::interface::{DONE_AT_HOME, RESTART};
-use crate::home::launch::{self, Options};
+use crate::home::launch::{self, Location, Options};
 use crate::home::private::namespace::CoveredCwd;
+use crate::home::program::{imply_survive, is_parent_of_workers, set_parent_of_workers};
 use crate::sys::launch::{NOT_STARTED, interface_open, plain};
 use crate::sys::limits::{self, RLIMIT_NOFILE};
 use crate::sys::{numbers, unix};
@@ -32,6 +34,30 @@ use crate::sys::{numbers, unix};
 const ERRORS: i32 = 2;
 /// Descriptors that mosrun and its mover may need beside those of the program.
 const OWN_FILES: u64 = 64;
+
+/// How the restarted job is to run, besides the settings of its processes.
+struct Launch {
+    node: Option<Ipv4Addr>,
+    overrides: Overrides,
+    options: Options,
+}
+
+/// Applies `--workers` if the job had it, or if this mosrun has it. An enclosing job keeps its own options.
+fn job_options(checkpoint: &Checkpoint, given: &Options) -> Options {
+    let roles = &checkpoint.job().roles;
+    if !roles.has_workers && !is_parent_of_workers() || launch::is_inside() {
+        return Options::default();
+    }
+    set_parent_of_workers();
+    if roles.is_protected || !roles.has_workers {
+        imply_survive();
+    }
+    Options {
+        start: Location::Best,
+        no_learning: given.no_learning,
+        ..Options::default()
+    }
+}
 
 /// Goes on from the checkpoint `file`, with `others`, where `place` says. Returns if that was of several processes, when the first one has ended: its exit
 /// status.
@@ -71,17 +97,22 @@ fn try_restart(file: &Path, others: &Others, place: &Options) -> io::Result<i32>
     }
     preflight::relocate(&mut kept, &opened)?;
     let node = launch::place(place)?;
+    preflight::link_former_nodes(&kept)?;
     clock::keep_monotonic(&kept)?;
     preflight::check_files(&kept, &opened, others, place.checkpoints.truncate)?;
     kept.warnings()
         .iter()
         .for_each(|text| preflight::warn(text));
-    let overrides = Overrides::new(place.lock, place.freezable, &place.checkpoints);
+    let launch = Launch {
+        node,
+        overrides: Overrides::new(place.lock, place.freezable, &place.checkpoints),
+        options: job_options(&kept, place),
+    };
     let saved = match kept {
         Checkpoint::One(saved) => *saved,
         Checkpoint::Tree(saved) => {
             saved.check().map_err(improper)?;
-            return tree::restart(opened, *saved, others, node, overrides);
+            return tree::restart(opened, *saved, others, launch);
         }
     };
     let highest = saved.head.files.iter().map(|file| file.fd).max();
@@ -93,13 +124,7 @@ fn try_restart(file: &Path, others: &Others, place: &Options) -> io::Result<i32>
     }
     // Where messages go is the program's soon.
     let errors = numbers::above(&io::stderr(), aside);
-    let why = become_it(
-        &opened,
-        others,
-        (aside, node),
-        errors.as_ref().ok(),
-        overrides,
-    );
+    let why = become_it(&opened, others, aside, errors.as_ref().ok(), launch);
     if let Ok(errors) = errors {
         let _ = numbers::copy(errors.as_raw_fd(), ERRORS, false);
     }
@@ -110,9 +135,9 @@ fn try_restart(file: &Path, others: &Others, place: &Options) -> io::Result<i32>
 fn become_it(
     file: &File,
     others: &Others,
-    (aside, node): (i32, Option<Ipv4Addr>),
+    aside: i32,
     errors: Option<&OwnedFd>,
-    overrides: Overrides,
+    launch: Launch,
 ) -> io::Result<String> {
     // Numbers from `aside` on are none of the program's.
     let [checkpoint, read] = [numbers::above(file, aside)?, numbers::above(file, aside)?];
@@ -131,7 +156,7 @@ fn become_it(
         unsupported: (unsupported != DONE_AT_HOME).then_some(unsupported as u8),
         private: saved.head.private.clone().into(),
         covered_cwd: CoveredCwd::Keep,
-        ..Options::default()
+        ..launch.options
     };
     let _until_then = launch::enter_until(&options, aside)?;
     // Within another job, automatic migrations would delay the restart. The saved settings replace this.
@@ -146,10 +171,10 @@ fn become_it(
         chdir(&saved.head.directory)?;
     }
     unix::umask(saved.head.umask);
-    if let Some(node) = node {
+    if let Some(node) = launch.node {
         interface_open(RESTART, 2, u32::from(node).into())?;
     }
-    ask(checkpoint, aside, errors.map(AsFd::as_fd), overrides)
+    ask(checkpoint, aside, errors.map(AsFd::as_fd), launch.overrides)
 }
 
 /// Has this process have all files of the checkpoint.

@@ -4,9 +4,10 @@ use std::fs::File;
 use std::io::{self, Write};
 
 use super::asking::Others;
+use crate::config::Paths;
 use crate::home::checkpoint::saved::Checkpoint;
-use crate::home::checkpoint::saved::data_files::DataFiles;
 use crate::home::checkpoint::saved::relocation::Relocation;
+use crate::home::checkpoint::saved::tree::memory_files;
 
 pub fn warn(message: &str) {
     let message = crate::sys::terminal::printable(message);
@@ -25,11 +26,12 @@ pub fn check_files(
     others: &Others,
     truncate: bool,
 ) -> io::Result<()> {
-    let (files, stamps) = match checkpoint {
-        Checkpoint::One(saved) => (saved.head.data_files(), &saved.head.stamps),
-        Checkpoint::Tree(saved) => (DataFiles::of_tree(&saved.tree), &saved.tree.stamps),
-    };
+    if let Checkpoint::Tree(saved) = checkpoint {
+        memory_files::check_owners(&saved.tree)?;
+    }
+    let (files, stamps) = checkpoint.data_files();
     let mut changes = files.changes(stamps, others)?;
+    changes.remove_messages();
     if truncate {
         if stamps.is_empty() {
             warn("--truncate has no effect: the checkpoint records no file sizes");
@@ -59,5 +61,28 @@ pub fn relocate(checkpoint: &mut Checkpoint, file: &File) -> io::Result<()> {
         )));
     }
     warn(&format!("{missing}; using {new:?}"));
+    Ok(())
+}
+
+/// The job's `PATH` and `MOSIX_ROOT` name the temporary node on which it was started. Makes them lead
+/// to the present node.
+///
+/// # Errors
+///
+/// If another user has taken such a name, and could thus replace the job's commands.
+pub fn link_former_nodes(checkpoint: &Checkpoint) -> io::Result<()> {
+    for directory in &checkpoint.job().node_directories {
+        match Paths::from_env().link_from(directory.as_ref()) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                return Err(io::Error::other(format!(
+                    "the job has {directory:?} in its PATH, which now belongs to another user"
+                )));
+            }
+            Err(error) => warn(&format!(
+                "commands of mos will not work within the job: cannot create {directory:?}: {error}"
+            )),
+            Ok(()) => {}
+        }
+    }
     Ok(())
 }

@@ -4,18 +4,16 @@
 use std::cmp::Reverse;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, PipeReader, PipeWriter, Read, Write};
-use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::FileTypeExt;
 
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
-use super::apart;
 use super::asking::{Others, ask};
 use super::attend::{Attendant, end_by};
 use super::standby::Standby;
+use super::{Launch, apart};
 use crate::home::checkpoint::restore::ARE_THERE;
-use crate::home::checkpoint::saved::options::Overrides;
 use crate::home::checkpoint::saved::relocation::Relocation;
 use crate::home::checkpoint::saved::tree::pids;
 use crate::home::checkpoint::saved::tree::record::SavedTree;
@@ -34,16 +32,17 @@ const READY: &str = "";
 /// # Errors
 ///
 /// In words, when they do not go on.
-pub fn restart(
+pub(super) fn restart(
     file: File,
     saved: SavedTree,
     others: &Others,
-    node: Option<Ipv4Addr>,
-    overrides: Overrides,
+    launch: Launch,
 ) -> io::Result<i32> {
     if let Some(why) = restorable::descriptor_shortage(&saved.tree) {
         return Err(io::Error::other(why));
     }
+    // By this name mosd knows the process that stands for a job in another pid namespace.
+    std::fs::write("/proc/self/comm", "mosrun")?;
     // If the caller ignores SIGCHLD, children could neither be waited for nor become zombies.
     unix::heed_children();
     let beyond = saved.tree.opened_at(saved.tree.opened.len());
@@ -62,8 +61,7 @@ pub fn restart(
         saved,
         checkpoint,
         others,
-        node,
-        overrides,
+        launch,
         files,
     };
     job.start()?.attend()
@@ -74,8 +72,7 @@ struct Job<'a> {
     saved: SavedTree,
     checkpoint: OwnedFd,
     others: &'a Others,
-    node: Option<Ipv4Addr>,
-    overrides: Overrides,
+    launch: Launch,
     /// The soft limit of open files that mosrun was started with.
     files: u64,
 }
@@ -87,7 +84,9 @@ impl Job<'_> {
         let inside = || self.start_here(None)?.attend();
         match apart::must_be_free(tree) {
             // The mover of an enclosing tree would take the current owners of the pids for the job.
-            Err(why) if interface_open(INSIDE, 1, 1).is_ok() => Err(why),
+            Err(why) if interface_open(INSIDE, 1, 1).is_ok() => Err(io::Error::other(format!(
+                "{why}; restart it outside any other job, as with \"mos up -R\""
+            ))),
             Err(why) => apart::start(tree, inside).map_err(|error| both_failed(&why, &error)),
             Ok(()) if self.opens_existing_fifo() => self.start_here(None),
             Ok(()) => self.start_here(Some(Standby::fork(tree, inside)?)),
@@ -110,7 +109,7 @@ impl Job<'_> {
         let unsupported = first.settings.unsupported;
         let options = Options {
             unsupported: (unsupported != DONE_AT_HOME).then_some(unsupported as u8),
-            ..Options::default()
+            ..self.launch.options.clone()
         };
         let until_then = launch::enter_until(&options, beyond)?;
         // The warden of an enclosing tree cannot restore processes in another pid namespace.
@@ -136,11 +135,11 @@ impl Job<'_> {
         let waiting = created.raise()?;
         let front = (first.group == first.pid).then_some(first.foreground);
         let attendant = Attendant::new(first.pid, front)?;
-        if let Some(node) = self.node {
+        if let Some(node) = self.launch.node {
             interface_open(RESTART, 2, u32::from(node).into())?;
         }
         let checkpoint = numbers::above(&self.checkpoint, beyond)?;
-        let said = ask(checkpoint, beyond, None, self.overrides)?;
+        let said = ask(checkpoint, beyond, None, self.launch.overrides)?;
         if said != ARE_THERE {
             return Err(io::Error::other(said));
         }

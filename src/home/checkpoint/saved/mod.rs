@@ -8,6 +8,7 @@ pub mod data_files;
 pub mod earlier;
 pub mod files;
 mod identity;
+pub(crate) mod job;
 pub mod notice;
 pub mod omissions;
 pub mod options;
@@ -28,6 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::home::checkpoint::saved::data_files::DataFiles;
 use crate::home::checkpoint::saved::files::OpenFile;
+use crate::home::checkpoint::saved::job::JobRecord;
 use crate::home::checkpoint::saved::parts::{
     PART, Reader, damaged, end_of, needed, read_text, reader,
 };
@@ -88,6 +90,7 @@ impl Head {
 pub struct Saved {
     pub head: Head,
     pub program: Program,
+    pub(crate) job: JobRecord,
     rest: Body,
 }
 
@@ -97,17 +100,63 @@ pub enum Checkpoint {
     Tree(Box<SavedTree>),
 }
 
+/// A later checkpoint of a job compares greater.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Age {
+    /// In seconds since 1970.
+    taken: u64,
+    number: u32,
+}
+
+fn is_tree(file: &File) -> bool {
+    let mut version = [0; 8];
+    file.read_exact_at(&mut version, 0).is_ok() && version == *store::SAVED_TREE
+}
+
 impl Checkpoint {
     /// # Errors
     ///
     /// As [`Saved::open`].
     pub fn open(file: File) -> io::Result<Checkpoint> {
-        let mut version = [0; 8];
-        match file.read_exact_at(&mut version, 0) {
-            Ok(()) if version == *store::SAVED_TREE => {
-                SavedTree::open(file).map(|tree| Checkpoint::Tree(Box::new(tree)))
+        match is_tree(&file) {
+            true => SavedTree::open(file).map(|tree| Checkpoint::Tree(Box::new(tree))),
+            false => Saved::open(file).map(|saved| Checkpoint::One(Box::new(saved))),
+        }
+    }
+
+    /// Reads only as much as is needed to order the checkpoints of a job.
+    pub(crate) fn age(mut file: File) -> io::Result<Age> {
+        let (taken, settings) = match is_tree(&file) {
+            true => {
+                let (tree, _) = tree::record::read_outline(&mut file)?;
+                let first = tree.members.into_iter().next().unwrap_or_default();
+                (tree.taken, first.settings)
             }
-            _ => Saved::open(file).map(|saved| Checkpoint::One(Box::new(saved))),
+            false => Saved::open(file).map(|it| (it.head.taken, it.head.settings))?,
+        };
+        let number = settings.checkpoints;
+        Ok(Age { taken, number })
+    }
+
+    pub(crate) fn job(&self) -> &JobRecord {
+        match self {
+            Checkpoint::One(saved) => &saved.job,
+            Checkpoint::Tree(saved) => &saved.job,
+        }
+    }
+
+    pub(crate) fn programs(&self) -> Vec<&Program> {
+        match self {
+            Checkpoint::One(saved) => vec![&saved.program],
+            Checkpoint::Tree(saved) => saved.programs.iter().map(|it| &it.0).collect(),
+        }
+    }
+
+    /// The files that a restart reopens, and their state when it was taken.
+    pub(crate) fn data_files(&self) -> (DataFiles, &Stamps) {
+        match self {
+            Checkpoint::One(saved) => (saved.head.data_files(), &saved.head.stamps),
+            Checkpoint::Tree(saved) => (DataFiles::of_tree(&saved.tree), &saved.tree.stamps),
         }
     }
 
@@ -185,6 +234,7 @@ impl Saved {
             return Ok(Saved {
                 head,
                 program,
+                job: JobRecord::default(),
                 rest,
             });
         }
@@ -193,7 +243,7 @@ impl Saved {
             .read_exact(&mut unlinked)
             .and_then(|()| Table::read(&mut rest));
         let table = table.map_err(|error| damaged(&error, "memory table"))?;
-        let table = table.divided(&program.areas);
+        let (table, job) = (table.divided(&program.areas), JobRecord::read(&mut rest)?);
         let unlinked = match u64::from_le_bytes(unlinked) {
             0 => None,
             at => Some(reader(&file, at, what).map_err(|error| damaged(&error, UNLINKED))?),
@@ -206,6 +256,7 @@ impl Saved {
         Ok(Saved {
             head,
             program,
+            job,
             rest,
         })
     }

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use crate::home::checkpoint::saved::Head;
+use crate::home::checkpoint::saved::job::JobRecord;
 use crate::home::checkpoint::saved::parts::{settle, write_text};
 use crate::image::Program;
 use crate::image::store::page_file::growing::Growing;
@@ -19,6 +20,7 @@ pub struct Record {
     earlier: Option<File>,
     /// Where contents of unlinked files begin; 0: there are none.
     unlinked: u64,
+    pub(crate) job: JobRecord,
 }
 
 impl Record {
@@ -37,6 +39,7 @@ impl Record {
             memory: Intake::new(earlier),
             earlier: other.transpose()?,
             unlinked: 0,
+            job: JobRecord::default(),
         })
     }
 
@@ -98,6 +101,7 @@ impl Record {
         write_text(&mut writer, program)?;
         writer.write_all(&self.unlinked.to_le_bytes())?;
         self.memory.table.write(&mut writer)?;
+        write_text(&mut writer, &self.job)?;
         writer.finish()?;
         file.write_all(&at.to_le_bytes())?;
         file.write_all(store::SAVED)?;

@@ -29,6 +29,11 @@ impl Series {
         }
     }
 
+    /// Without a number.
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
     /// The name of the first one of a command that is a line of a file (`mosrun -S`), where many have one name.
     pub fn of_line(&self, line: u64) -> String {
         format!("{}-{line}.{}", self.name, self.first)

@@ -6,6 +6,8 @@
 //! keep the series; a restart continues the saved one.
 
 mod group;
+mod restarts;
+mod space;
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
@@ -52,6 +54,8 @@ pub struct Checkpoints {
     /// Processes terminated by `chkexit`, with their ancestors. Their exit status does not show a
     /// queue that they are unfinished.
     exits: HashMap<Pid, Vec<Pid>>,
+    pub(super) restarts: restarts::Restarts,
+    pub(super) space: space::Space,
 }
 
 impl Checkpoints {
@@ -62,6 +66,8 @@ impl Checkpoints {
             group: None,
             inherited,
             exits: HashMap::new(),
+            restarts: Default::default(),
+            space: Default::default(),
         }
     }
 

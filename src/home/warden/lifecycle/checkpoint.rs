@@ -9,6 +9,7 @@ use crate::home::warden::Warden;
 use crate::home::warden::checkpoint::{Checkpoints, USES_MAILBOXES, members, needs_group};
 use crate::home::warden::migration::MoverId;
 use crate::home::warden::migration::admission::refused;
+use crate::home::warden::outage::tell_user;
 use crate::home::warden::tree::{Process, Request};
 use crate::sys::ids::{Fd, Pid};
 use crate::wire::control::{After, Outcome, Target};
@@ -133,6 +134,15 @@ impl Warden {
         }
     }
 
+    /// `size` is the job's memory on all nodes, in bytes.
+    pub(super) fn check_checkpoint_space(&mut self, size: u64) {
+        let first = self.tree.resolve(self.tree.job().root);
+        let process = self.tree.get(first);
+        if let Some(text) = process.and_then(|it| self.checkpoints.space.check(it, size)) {
+            tell_user(&self.tree, first, &text);
+        }
+    }
+
     /// A mosrun asks to be replaced by the checkpoint in `file`, and waits on `answer`.
     ///
     /// Fails with `EBUSY` while another mover works on it. That mover may have to stop the caller,
@@ -158,6 +168,7 @@ impl Warden {
     pub(super) fn on_restored(&mut self, mover: MoverId, pid: Pid, settings: Settings) {
         self.register(pid);
         self.movers.extend(mover, pid);
+        self.checkpoints.restarts.begin(mover, pid);
         if let Some(process) = self.tree.get_mut(pid) {
             // The count orders reports about this process, so it is kept.
             let nmigs = process.settings().nmigs;

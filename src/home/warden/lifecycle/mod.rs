@@ -18,6 +18,7 @@ mod pool;
 mod protection;
 mod recovery;
 mod requests;
+mod restart;
 mod returns;
 mod slots;
 mod start;

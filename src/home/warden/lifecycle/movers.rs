@@ -18,6 +18,7 @@ use crate::sys::ids::Pid;
 use crate::sys::ptrace::exit_trap;
 use crate::sys::seccomp::Notification;
 use crate::wire::control::{Frozen, Outcome, Target};
+use crate::wire::extension::Incoming;
 use crate::wire::refusal::Refusal;
 
 pub(super) fn cannot_spawn(error: &io::Error) -> Outcome {
@@ -155,7 +156,10 @@ impl Warden {
     pub(crate) fn on_mover_readable(&mut self, id: MoverId) {
         if let Some((pid, messages, open)) = self.movers.receive(id) {
             for message in messages {
-                self.on_mover_message(id, pid, message);
+                match message {
+                    Incoming::Base(message) => self.on_mover_message(id, pid, message),
+                    Incoming::Extension(message) => self.on_mover_extension(id, pid, message),
+                }
             }
             if !open {
                 self.on_mover_exit(id);
@@ -291,6 +295,7 @@ impl Warden {
             return;
         };
         self.summarize(|it| it.traffic.on_mover_exit(id));
+        self.checkpoints.restarts.finish(id);
         let (pid, was_departing) = (mover.pid(), mover.departure().is_some());
         if (was_departing || mover.is_recovering()) && self.leases.mover_has_any(id) {
             self.check_soon(pid);

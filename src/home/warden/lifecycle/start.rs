@@ -30,8 +30,8 @@ impl Warden {
     /// Serves an execve(2). `None` leaves it blocked, or means that it has been answered.
     pub(crate) fn on_execve(&mut self, call: &Notification) -> Option<Response> {
         let pid = Pid(call.pid);
-        if caller(call) != Some(pid) {
-            // The caller is not the thread group leader.
+        if caller(call) != Some(pid) || self.checkpoints.restarts.is_restoring(pid) {
+            // The caller is not the thread group leader, or only loads its saved executable.
             return Some(Response::Continue);
         }
         if self

@@ -70,6 +70,7 @@ impl Warden {
         summary
             .memory
             .on_home(self.home(), bytes, self.returns.has_waiting(now));
+        self.check_checkpoint_space(summary.memory.present().map(|it| it.1).sum());
         summary.journals.sample();
         summary.traffic.of_hosts = self.hosts.traffic();
         summary.sample(&self.tree, &self.movers, |pid| self.is_held(pid));

@@ -19,12 +19,14 @@ pub use self::interrupt::Interruption;
 pub(super) use self::rollback::resume_wait;
 use crate::home::mover::freeze_guest::FreezeJob;
 use crate::home::mover::recovery::RecoveryJob;
+use crate::home::mover::roles::{FromMoverExt, MAX_MESSAGE_LEN};
 use crate::home::mover::{FromMover, Job, OutJob};
 use crate::home::warden::link::read_once;
 use crate::sys::ids::Pid;
 use crate::sys::looks::Looking;
 use crate::sys::{process, procfs, spawn, tracked};
 use crate::wire::control::{ON_ITS_WAY, Outcome};
+use crate::wire::extension::Incoming;
 use crate::wire::frame::{FrameBuffer, write_frame};
 
 /// The limit on concurrent departures, which share the same CPUs and link.
@@ -68,7 +70,14 @@ pub struct Mover {
     _scan: Looking,
 }
 
+pub(crate) type Received = Incoming<FromMover, FromMoverExt>;
+
 impl Mover {
+    fn next_message(&mut self) -> io::Result<Option<Received>> {
+        let frame = self.buffer.take()?;
+        Ok(frame.map(|it| Received::decode(&it.payload)).transpose()?)
+    }
+
     pub fn pid(&self) -> Pid {
         self.pid
     }
@@ -198,7 +207,7 @@ impl Movers {
         let mover = Mover {
             child: spawn::same_binary("mos-mover", args, fds)?,
             stream,
-            buffer: FrameBuffer::new(1 << 16),
+            buffer: FrameBuffer::new(MAX_MESSAGE_LEN),
             pid,
             others: Vec::new(),
             task,
@@ -226,12 +235,12 @@ impl Movers {
     }
 
     /// Returns the mover's process, its new messages, and whether it is still connected.
-    pub fn receive(&mut self, id: MoverId) -> Option<(Pid, Vec<FromMover>, bool)> {
+    pub(crate) fn receive(&mut self, id: MoverId) -> Option<(Pid, Vec<Received>, bool)> {
         let mover = self.running.get_mut(&id)?;
         let open = read_once(&mut mover.stream, &mut mover.buffer).unwrap_or(false);
         let mut messages = Vec::new();
         loop {
-            match mover.buffer.next() {
+            match mover.next_message() {
                 Ok(Some(message)) => messages.push(message),
                 Ok(None) => return Some((mover.pid, messages, open)),
                 Err(error) => {

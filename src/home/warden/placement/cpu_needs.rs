@@ -18,6 +18,8 @@ pub(super) struct UsedFeatures {
     has_advised: bool,
     /// A node of an earlier release has refused a process that requires only some features.
     has_old_node: bool,
+    /// The job has restarted processes, whose libraries have no names and cannot be examined.
+    has_restart: bool,
 }
 
 impl Placement {
@@ -25,6 +27,10 @@ impl Placement {
         let file = || std::fs::read_link(format!("/proc/{}/exe", procfs::living(pid.0))).ok();
         (self.sampler().and_then(|it| it.program(pid)))
             .unwrap_or_else(|| file().unwrap_or_default().into_os_string().into_vec())
+    }
+
+    pub(crate) fn on_restart(&mut self) {
+        self.used_features.has_restart = true;
     }
 
     /// What a process at home requires, or the program that it is about to execute. `None` stands
@@ -40,6 +46,9 @@ impl Placement {
         };
         if self.used_features.has_old_node && needs.limit() == Limit::Home {
             return None;
+        }
+        if self.used_features.has_restart && !executes {
+            needs.require_if_relevant(&needs::CONDITIONAL);
         }
         let used = &self.used_features.by_program;
         if !used.is_empty() {

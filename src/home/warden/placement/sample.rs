@@ -43,6 +43,8 @@ pub struct Sample {
     /// Its parent has such a pool, so no prediction applies to it.
     pub is_in_pool: bool,
     pub is_helper: bool,
+    /// It was restarted from a checkpoint, so its usage is only a part of its program's.
+    pub(crate) is_restored: bool,
     /// It is placed as a worker whatever its history, because home is short of memory.
     pub is_assumed_worker: bool,
     /// The CPU seconds that it had used when it last started a child.
@@ -81,6 +83,7 @@ impl Sample {
             has_pool: false,
             is_in_pool: false,
             is_helper: false,
+            is_restored: false,
             is_assumed_worker: false,
             seconds_at_fork: 0.0,
             started_at: now,
@@ -225,6 +228,9 @@ impl Sample {
 
     /// Adds its usage to the history.
     pub fn record(&self, history: &mut Habits, used: Used) {
+        if self.is_restored {
+            return;
+        }
         history.learn(&self.program, used);
         match self.commands.used() {
             Some(_) if self.commands.prefer_separate() => history.forget_commands(&self.program),

@@ -1,6 +1,7 @@
 //! A thread that samples the job's programs at growing intervals and maintains the usage history. It needs
 //! no notification of forks or exits.
 
+mod restored;
 mod starts;
 mod state;
 

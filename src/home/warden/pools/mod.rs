@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use self::admission::{Admission, Request, Usage};
 use self::creations::Creations;
-use self::workers::{Role, Workers};
+use self::workers::Workers;
+use crate::home::mover::roles::TaskRole as Role;
 use crate::home::warden::tree::children_of;
 use crate::sys::ids::Pid;
 use crate::sys::procfs;

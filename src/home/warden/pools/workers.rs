@@ -5,21 +5,11 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 use std::{fs, io};
 
+use crate::home::mover::roles::{self, TaskRole as Role};
 use crate::home::warden::tree::children_of;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::{process, procfs};
 use crate::wire::tasks::{AWAITS_NEXT_TASK, Event, IS_EXEMPT, Report};
-
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Role {
-    #[default]
-    Plain,
-    /// It has begun its tasks, and will tell its host where each begins.
-    Watched,
-    /// Its effects do not matter, and it needs no recovery points: it has `--retry-tasks`, or is a new
-    /// worker of loky.
-    Exempt,
-}
 
 #[derive(Default)]
 struct Worker {
@@ -121,6 +111,20 @@ impl Workers {
 
     pub(super) fn set_flushed_files(&mut self, pid: Pid, count: usize) {
         self.entry(pid).flushed_files = count;
+    }
+
+    /// Adds what a checkpoint keeps.
+    pub(crate) fn describe(&self, role: &mut roles::Role) {
+        if let Some(worker) = self.get(Pid(role.pid)) {
+            (role.tasks, role.flushed_files) = (worker.role, worker.flushed_files as u32);
+        }
+    }
+
+    pub(crate) fn restore(&mut self, role: &roles::Role) {
+        if role.tasks != Role::Plain || role.flushed_files > 0 {
+            let worker = self.entry(Pid(role.pid));
+            (worker.role, worker.flushed_files) = (role.tasks, role.flushed_files as usize);
+        }
     }
 
     /// What a new host needs to know of its role.

@@ -116,6 +116,7 @@ impl Warden {
         }
         self.check_memory(now);
         self.watch_cpu_limits(now);
+        self.place_restarted();
         self.run_slots(now);
         self.run_placement(now);
         self.sample_job(now);

@@ -7,7 +7,8 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use super::{
-    Descriptor, Member, Opened, Socket, Thing, Tree, View, What, anonymous, is_passing, sockets,
+    Descriptor, Member, Opened, Socket, Thing, Tree, View, What, anonymous, is_passing,
+    memory_files, sockets,
 };
 use crate::home::checkpoint::saved::files::{CLOSE_ON_EXEC, is_terminal};
 use crate::home::checkpoint::saved::identity::{self, is_unlinked};
@@ -264,12 +265,12 @@ impl<'a> Catalogue<'a> {
             .position(|name| *name == (MASTERS, terminal))
     }
 
-    fn known(&self, facts: &Metadata) -> Option<usize> {
+    pub(super) fn known(&self, facts: &Metadata) -> Option<usize> {
         let name = (facts.dev(), facts.ino());
         self.names.iter().position(|known| *known == name)
     }
 
-    fn add(&mut self, thing: Thing, name: (u64, u64), source: Source) -> usize {
+    pub(super) fn add(&mut self, thing: Thing, name: (u64, u64), source: Source) -> usize {
         self.things.push(thing);
         self.names.push(name);
         self.sources.push(source);
@@ -406,6 +407,9 @@ impl<'a> Catalogue<'a> {
         if let Some(known) = all.position(is_same) {
             return known;
         }
+        if let Some((thing, source)) = memory_files::mapped(file, name) {
+            return self.add(thing, name, source);
+        }
         if device.is_none() {
             self.unidentified.push(self.things.len());
         }
@@ -451,7 +455,12 @@ fn foreign(pid: i32, told: &str) -> Vec<i32> {
 }
 
 /// All of a file is in the checkpoint.
-fn held_whole(file: File, bytes: u64, mode: Option<u32>, passing: bool) -> (What, Source) {
+pub(super) fn held_whole(
+    file: File,
+    bytes: u64,
+    mode: Option<u32>,
+    passing: bool,
+) -> (What, Source) {
     let parts = backing::data(&file, 0, bytes).unwrap_or_else(|_| vec![(0, bytes)]);
     let parts = parts.into_iter().map(|(from, to)| (from, to - from));
     let what = What::Held {

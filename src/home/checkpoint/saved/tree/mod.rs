@@ -3,6 +3,7 @@
 pub mod anonymous;
 pub mod catalogue;
 pub mod contents;
+pub(crate) mod memory_files;
 mod peers;
 pub(crate) mod pids;
 pub mod record;

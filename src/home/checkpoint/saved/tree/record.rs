@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 
 use super::catalogue::Catalogue;
 use super::{Tree, contents};
+use crate::home::checkpoint::saved::job::JobRecord;
 use crate::home::checkpoint::saved::parts::{
     self, Reader, damaged, needed, read_text, settle, write_text,
 };
@@ -15,10 +16,13 @@ use crate::image::store::page_file::put::{Inlet, Intake};
 use crate::image::store::page_file::take::{Files, Outlet};
 use crate::image::store::{self, Aim};
 
+const END: &str = "trailer";
+
 pub struct Record {
     file: Growing,
     /// Where the contents of files begin.
     contents: u64,
+    pub(crate) job: JobRecord,
 }
 
 impl Record {
@@ -31,7 +35,11 @@ impl Record {
         let mut file = Growing::new(file)?;
         file.write_all(store::SAVED_TREE)?;
         file.align()?;
-        Ok(Record { file, contents: 0 })
+        Ok(Record {
+            file,
+            contents: 0,
+            job: JobRecord::default(),
+        })
     }
 
     /// Where memory goes that is sent to one of them.
@@ -73,6 +81,7 @@ impl Record {
             write_text(&mut writer, program)?;
             memory.table.write(&mut writer)?;
         }
+        write_text(&mut writer, &self.job)?;
         writer.finish()?;
         self.file.write_all(&at.to_le_bytes())?;
         self.file.write_all(store::SAVED_TREE)?;
@@ -85,6 +94,7 @@ pub struct SavedTree {
     pub tree: Tree,
     /// Of each that lives: its image, and where its memory is.
     pub programs: Vec<(Program, Table)>,
+    pub(crate) job: JobRecord,
     contents: u64,
     file: File,
 }
@@ -94,11 +104,7 @@ impl SavedTree {
     ///
     /// In words, when it is damaged.
     pub fn open(mut file: File) -> io::Result<SavedTree> {
-        const END: &str = "trailer";
-        let at =
-            parts::end_of(&mut file, store::SAVED_TREE).map_err(|error| damaged(&error, END))?;
-        let mut text = reader(&file, at).map_err(|error| damaged(&error, END))?;
-        let tree: Tree = read_text(&mut text).map_err(|error| damaged(&error, "process list"))?;
+        let (tree, mut text) = read_outline(&mut file)?;
         let mut contents = [0; 8];
         text.read_exact(&mut contents)
             .map_err(|error| damaged(&error, END))?;
@@ -113,6 +119,7 @@ impl SavedTree {
         let saved = SavedTree {
             tree,
             programs,
+            job: JobRecord::read(&mut text)?,
             contents: u64::from_le_bytes(contents),
             file,
         };
@@ -192,6 +199,14 @@ impl SavedTree {
         };
         Ok(Outlet::new(&self.programs[at].1, Files { own, earlier }))
     }
+}
+
+/// The first section of the main stream, and the rest of that.
+pub(crate) fn read_outline(file: &mut File) -> io::Result<(Tree, Reader)> {
+    let at = parts::end_of(file, store::SAVED_TREE).map_err(|error| damaged(&error, END))?;
+    let mut text = reader(file, at).map_err(|error| damaged(&error, END))?;
+    let tree = read_text(&mut text).map_err(|error| damaged(&error, "process list"))?;
+    Ok((tree, text))
 }
 
 fn reader(file: &File, at: u64) -> io::Result<Reader> {

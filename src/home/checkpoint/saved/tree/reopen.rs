@@ -16,6 +16,7 @@ use crate::home::checkpoint::saved::files::{
     duplicate_memfd, for_a_copy, is_terminal, is_writable_memfd, open_as,
 };
 use crate::home::checkpoint::saved::stamp;
+use crate::image::format::areas::MEMORY_DIR;
 use crate::sys::abi::ENXIO;
 use crate::sys::anonymous::list_add;
 use crate::sys::{connections, numbers, pipe, process, pty, unix};
@@ -127,9 +128,10 @@ fn open_there(name: &str) -> io::Result<OwnedFd> {
     both.or_else(|_| File::open(name)).map(OwnedFd::from)
 }
 
-/// Makes the directories of a passing file that have gone with it.
+/// Makes the directories of a temporary file that have gone with it.
 fn make_way(name: &str) -> io::Result<()> {
-    match Path::new(name).parent().filter(|_| is_passing(name)) {
+    let is_temporary = is_passing(name) || name.starts_with(MEMORY_DIR);
+    match Path::new(name).parent().filter(|_| is_temporary) {
         Some(parent) => DirBuilder::new().recursive(true).mode(0o700).create(parent),
         None => Ok(()),
     }

@@ -1,0 +1,72 @@
+//! Keeps a job's options, and the roles of its processes, across a checkpoint and a restart.
+
+use std::collections::HashMap;
+
+use crate::home::mover::roles::{FromMoverExt, Role, Roles};
+use crate::home::warden::Warden;
+use crate::home::warden::migration::MoverId;
+use crate::home::warden::tree::Process;
+use crate::sys::ids::Pid;
+
+impl Warden {
+    pub(super) fn on_mover_extension(&mut self, id: MoverId, pid: Pid, message: FromMoverExt) {
+        match message {
+            FromMoverExt::AskRoles => {
+                let roles = Roles {
+                    has_workers: self.placement.expects_workers() || self.survivors.is_implied(),
+                    is_protected: self.survivors.is_implied(),
+                    processes: self.tree.iter().map(|it| self.role(it)).collect(),
+                };
+                self.movers.send(id, &roles);
+            }
+            FromMoverExt::Restored(roles) => self.on_job_restored(id, pid, &roles),
+        }
+    }
+
+    fn role(&self, process: &Process) -> Role {
+        let pid = process.pid();
+        let mut role = Role {
+            pid: pid.0,
+            is_worker: self.pool_workers.has(pid),
+            has_migrated: process.settings().nmigs > 0,
+            ..Role::default()
+        };
+        self.pools.workers.describe(&mut role);
+        if let Some(sampler) = self.placement.sampler() {
+            sampler.describe(&mut role);
+        }
+        role
+    }
+
+    fn on_job_restored(&mut self, mover: MoverId, mosrun: Pid, roles: &Roles) {
+        let saved = HashMap::<_, _>::from_iter(roles.processes.iter().map(|it| (it.pid, *it)));
+        let sampler = self.placement.sampler().cloned();
+        // Any earlier, the warden would have taken mosrun's children for new workers.
+        if let Some(sampler) = sampler.as_ref().filter(|_| mosrun == self.tree.job().root) {
+            sampler.expect_workers();
+        }
+        self.placement.on_restart();
+        for Pid(pid) in self.checkpoints.restarts.finish(mover) {
+            let role = saved.get(&pid).copied().unwrap_or(Role {
+                pid,
+                ..Role::default()
+            });
+            self.pools.workers.restore(&role);
+            sampler.iter().for_each(|it| it.on_restored(&role));
+            if role.is_worker || role.has_migrated {
+                self.checkpoints.restarts.add_worker(role);
+            }
+        }
+    }
+
+    /// Places the workers of a restarted job, once its mover and its mosrun have let go of them.
+    pub(crate) fn place_restarted(&mut self) {
+        if self.launcher.fd().is_some() {
+            return;
+        }
+        let movers = &self.movers;
+        for role in (self.checkpoints.restarts).take_workers(|pid| !movers.has(pid)) {
+            self.ask_for_worker(Pid(role.pid), role.is_worker);
+        }
+    }
+}
