@@ -75,6 +75,19 @@ pub(crate) fn describe_frozen_guest(megabytes: u32) -> String {
     format!("{}{megabytes}{}", FROZEN_GUEST.0, FROZEN_GUEST.1)
 }
 
+const FROZEN_AT_HOME: (&str, &str) = ("it is frozen until a node has ", " MB for it");
+
+/// The `stays` of one that waits for a node, and must pass through home's memory.
+pub(crate) fn describe_frozen_at_home(megabytes: u32) -> String {
+    format!("{}{megabytes}{}", FROZEN_AT_HOME.0, FROZEN_AT_HOME.1)
+}
+
+/// The inverse of [`describe_frozen_at_home`], for any text.
+pub(crate) fn frozen_at_home_mb(stays: &str) -> Option<u32> {
+    let number = stays.strip_prefix(FROZEN_AT_HOME.0)?;
+    number.strip_suffix(FROZEN_AT_HOME.1)?.parse().ok()
+}
+
 /// The inverse of [`describe_frozen_guest`], for any text.
 pub(crate) fn frozen_guest_mb(stays: &str) -> Option<u32> {
     let number = stays

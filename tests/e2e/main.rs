@@ -35,6 +35,7 @@ mod isolation;
 mod itself;
 mod kills;
 mod lanes;
+mod large_jobs;
 mod log_file;
 mod losses;
 mod mail;

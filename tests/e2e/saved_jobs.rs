@@ -87,3 +87,42 @@ END
         "#,
     );
 }
+
+/// The checkpoint is edited so that it names another vDSO.
+#[test]
+fn a_job_migrates_and_is_saved_again_under_another_kernel() {
+    script(
+        r#"
+        cat >edit.py <<'END'
+import os, re, struct, sys, zlib
+data = open(sys.argv[1], "rb").read()
+(start,), text = struct.unpack("<Q", data[-16:-8]), b""
+at = start + 8
+while length := struct.unpack_from("<I", data, at)[0]:
+    chunk = data[at + 8:at + 8 + length % (1 << 31)]
+    text, at = text + (zlib.decompress(chunk, -15) if length >> 31 else chunk), at + 8 + len(chunk)
+text, count = re.subn(rb'vdso_hash:"\w', b'vdso_hash:"x', text)
+assert count > 0
+os.remove(sys.argv[1])
+open(sys.argv[1], "wb").write(data[:start + 8] + struct.pack("<II", len(text), zlib.crc32(text)) + text + bytes(4) + data[-16:])
+END
+        cat >clock.py <<'END'
+import os, time
+open("mark", "w").close()
+last = time.monotonic()
+while not os.path.exists("go"):
+    time.sleep(0.01)
+    assert last < (last := time.monotonic()) and abs(time.time() - os.stat("mark").st_mtime) < 3600
+print("finished")
+END
+        mosrun -C keep $python clock.py >out & p=$!
+        until_ok test -e mark
+        for number in 1 2; do
+            saved $p chkexit; wait $p; $python edit.py keep.$number || fail "the edit"
+            mosrun -R keep.$number 2>errors & p=$!
+            until_ok grep clock.py /proc/$p/cmdline; move $p 2; move $p home; move $p 2
+        done
+        touch go; wait $p; [ "$(cat out)" = finished ] || fail "$(cat out errors)"
+        "#,
+    );
+}

@@ -56,6 +56,11 @@ impl Process {
             let wait = self.wait.get_or_insert(Wait::new(megabytes));
             (wait.megabytes, wait.is_direct) = (megabytes, true);
         }
+        if let Some(megabytes) = info.stays.as_deref().and_then(hints::frozen_at_home_mb)
+            && info.frozen == Frozen::Preempted
+        {
+            self.wait.get_or_insert(Wait::new(megabytes));
+        }
         let is_away = matches!(info.place, Place::Away(_));
         self.away_since = is_away.then(|| self.away_since.unwrap_or(now));
         // Processes in transit do not count as work, so a node that drains tells nothing.

@@ -7,6 +7,7 @@
 
 mod alike;
 mod members;
+mod overflow;
 pub mod restart;
 pub mod restore;
 mod save;

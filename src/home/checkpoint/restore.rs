@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
 
+use crate::home::checkpoint::overflow;
 use crate::home::checkpoint::saved::options::Overrides;
 use crate::home::checkpoint::saved::relocation::Relocation;
 use crate::home::checkpoint::saved::tree::record::SavedTree;
@@ -18,7 +19,7 @@ use crate::migrate::fault;
 use crate::sys::locks::Lock;
 use crate::sys::tracked::copy_of_descriptor;
 use crate::sys::{cpu, procfs, socket, tracked};
-use crate::wire::client::Client;
+use crate::wire::client::{Client, Welcome};
 use crate::wire::control::Outcome;
 use crate::wire::cpu::Cpu;
 use crate::wire::frame::{read_frame, write_frame};
@@ -106,7 +107,9 @@ fn try_restart(
         Checkpoint::One(saved) => {
             restart_one(pid, *saved, warden, &here.cpu, report).map(|()| false)
         }
-        Checkpoint::Tree(saved) => restart_tree(pid, *saved, warden, &here.cpu).map(|()| true),
+        Checkpoint::Tree(saved) => {
+            restart_tree(pid, *saved, (warden, client), &here).map(|()| true)
+        }
     }
 }
 
@@ -151,12 +154,13 @@ fn restart_one(
 fn restart_tree(
     mosrun: i32,
     saved: SavedTree,
-    warden: &mut UnixStream,
-    here: &Cpu,
+    (warden, client): (&mut UnixStream, &mut Client),
+    here: &Welcome,
 ) -> io::Result<()> {
     for (program, _) in &saved.programs {
-        check_cpu(here, program)?;
+        check_cpu(&here.cpu, program)?;
     }
+    let to_freeze = overflow::select(&saved, warden)?;
     let (tree, mut stand) = (&saved.tree, Vec::new());
     for (at, (member, (program, _))) in tree.living().zip(&saved.programs).enumerate() {
         let pid = member.pid;
@@ -174,6 +178,10 @@ fn restart_tree(
         fault::point("restart.memory")?;
         let settings = member.settings.clone();
         write_frame(warden, &FromMover::Becomes { pid, settings })?;
+        let freezes = to_freeze.get(&pid).copied();
+        if let Some(bytes) = freezes {
+            FromMoverExt::Freezes { pid, bytes }.send(warden)?;
+        }
         let replacement = Replacement {
             program,
             threads: &member.threads,
@@ -183,10 +191,14 @@ fn restart_tree(
             locks: &locks.collect::<Vec<_>>(),
             closed: &all_but(pid, &kept)?,
             numbers: true,
-            stubs: lasting::stubs_for(program),
+            stubs: freezes.map_or(lasting::stubs_for(program), |_| 0),
         };
         let of = |error: io::Error| io::Error::new(error.kind(), format!("process {pid}: {error}"));
         let replaced = replace::replace(pid, replacement, saved.memory(at)?).map_err(of)?;
+        if freezes.is_some() {
+            overflow::freeze((replaced, program), here, warden, client).map_err(of)?;
+            continue;
+        }
         lasting::go_in(&replaced, program).map_err(of)?;
         stand.push((replaced, program));
     }

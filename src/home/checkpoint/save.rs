@@ -242,7 +242,7 @@ impl<'a> Checkpoint<'a> {
     }
 }
 
-fn file_error(saving: &Saving) -> impl Fn(io::Error) -> Refusal {
+pub(super) fn file_error(saving: &Saving) -> impl Fn(io::Error) -> Refusal {
     |error| Refusal::lasting(format!("{}: {error}", saving.file))
 }
 

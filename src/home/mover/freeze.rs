@@ -16,13 +16,14 @@ use crate::home::mover::store::{image_file, park};
 use crate::home::mover::{Freeze, OutJob, register};
 use crate::image::capture::check;
 use crate::image::format::ranges::{Range, minus, sorted, union};
-use crate::image::{Area, Kind, Meta, Program};
+use crate::image::{Area, Kind, Meta, Program, Thread};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::fault;
 use crate::sys::{abi, advice, locked, nameless, procfs, tracked, unix};
+use crate::syscall::Resume;
 use crate::wire::channel::ROOM;
 use crate::wire::client::Client;
-use crate::wire::control::Outcome;
+use crate::wire::control::{Frozen, Outcome};
 use crate::wire::refusal::Refusal;
 
 /// Said when the process dies because nobody can bring it back.
@@ -60,14 +61,54 @@ fn try_freeze(
     let first = directories.next()?;
 
     let mut stopped = Running::new(process, warden, GoesOn::Itself).stop(LOST, |_, _| Ok(()))?;
-    let file = write_image(&mut stopped, first, &mut directories)?
-        .ok_or_else(|| no_space(job.pid, order))?;
-    block_handled_signals(&mut stopped)?;
-    pass_file(&mut stopped, &file, order)?;
+    freeze_stopped(&mut stopped, order, first, &mut directories)
+}
+
+/// Freezes a process that a restart has just restored, before its first instruction. `saved` are the
+/// images of its `threads`, which this mover traces. Kills it if that fails.
+pub(in crate::home) fn freeze_restored(
+    process: Process,
+    (threads, saved): (Vec<i32>, Vec<Thread>),
+    warden: &mut UnixStream,
+    client: &mut Client,
+) -> Result<(), Refusal> {
+    unix::ignore_file_limit();
+    let kill = |_: &Refusal| drop(unix::kill(process.job.pid, unix::SIGKILL));
+    let mut directories = Places::of(process.job.pid, process.id()?.uid, client)?;
+    let first = directories.next()?;
+    let mut running = Running::new(process, warden, GoesOn::Itself);
+    running.traced = threads.clone();
+    let mut stopped = running.stop(LOST, |_, _| Ok(())).inspect_err(kill)?;
+    for (tid, saved) in threads.into_iter().zip(saved) {
+        // This kernel has no restart block for it.
+        if !matches!(saved.resume, Resume::RestartBlock { .. })
+            && let Some(thread) =
+                (stopped.image.program.threads.iter_mut()).find(|it| it.tid == tid)
+        {
+            (thread.interrupted, thread.resume) = (saved.interrupted, saved.resume);
+        }
+    }
+    let order = Freeze {
+        why: Frozen::Preempted,
+        kill: None,
+    };
+    freeze_stopped(&mut stopped, order, first, &mut directories).inspect_err(kill)
+}
+
+fn freeze_stopped(
+    stopped: &mut Stopped,
+    order: Freeze,
+    first: Option<File>,
+    directories: &mut Places<'_>,
+) -> Result<(), Refusal> {
+    let pid = stopped.pid();
+    let file = write_image(stopped, first, directories)?.ok_or_else(|| no_space(pid, order))?;
+    block_handled_signals(stopped)?;
+    pass_file(stopped, &file, order)?;
     // The process is frozen now, even if it keeps its memory.
     stopped.threads.disown();
-    if let Err(error) = release_memory(&mut stopped) {
-        log::info!("process {}: {error}", job.pid);
+    if let Err(error) = release_memory(stopped) {
+        log::info!("process {pid}: {error}");
     }
     Ok(())
 }

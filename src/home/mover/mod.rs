@@ -7,6 +7,7 @@
 pub(crate) mod depart;
 pub(super) mod freeze;
 pub(crate) mod freeze_guest;
+pub(super) mod frozen;
 pub(super) mod post_copy;
 pub(crate) mod recovery;
 pub(crate) mod return_home;

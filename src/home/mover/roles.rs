@@ -57,6 +57,10 @@ pub(crate) enum FromMoverExt {
     AskRoles,
     /// All processes of a checkpoint are restored, and none has run yet.
     Restored(Roles),
+    /// The reply is the number of bytes that home has free for the job.
+    AskRoom,
+    /// A process is restored only to be frozen, since home lacks the memory.
+    Freezes { pid: i32, bytes: u64 },
 }
 
 impl Message for FromMoverExt {

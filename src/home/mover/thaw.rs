@@ -59,7 +59,7 @@ pub fn thaw(pid: i32) -> Outcome {
 }
 
 /// The process and its image, when no other mover deals with it any more: the warden that started one may have been killed.
-fn have(pid: i32) -> io::Result<Option<(Parked, File)>> {
+pub(super) fn have(pid: i32) -> io::Result<Option<(Parked, File)>> {
     while let Some(parked) = park::parked(pid)? {
         let file = File::from(park::take(pid, parked.fds[0])?);
         nameless::have(&file)?;
@@ -170,7 +170,7 @@ fn has_left(end: OwnedFd) -> io::Result<()> {
 }
 
 /// The threads' deputies, by copies of the ends that the process holds.
-fn deputies(pid: i32, parked: &Parked, meta: &Meta) -> io::Result<Vec<Deputy>> {
+pub(super) fn deputies(pid: i32, parked: &Parked, meta: &Meta) -> io::Result<Vec<Deputy>> {
     let ends = &parked.fds[1..];
     if ends.len() != meta.program.threads.len() || meta.program.threads.is_empty() {
         return Err(InvalidImage::ThreadMismatch.into());

@@ -32,6 +32,7 @@ pub(crate) mod relayout;
 pub(crate) mod replace;
 pub(crate) mod sandbox;
 pub(crate) mod seed;
+mod spare_vdso;
 pub(crate) mod successor;
 mod track;
 
@@ -140,6 +141,8 @@ pub struct GuestBuilder {
     /// The copy of home's vDSO that is to be patched, when this kernel's is not used: its address and bytes.
     copy: Option<(u64, Vec<u8>)>,
     has_own_vdso: bool,
+    /// Beside such a copy, this kernel's vDSO stays mapped, because a mover needs it.
+    is_at_home: bool,
     forced: ProcMem,
     conn: Option<i32>,
     /// Descriptors for files that later layouts map go through it.
@@ -274,6 +277,7 @@ impl GuestBuilder {
             files,
             copy: None,
             has_own_vdso: false,
+            is_at_home: false,
             forced: match forced {
                 Ok(forced) => forced,
                 Err(error) => {
@@ -371,6 +375,11 @@ impl GuestBuilder {
         let (mut calls, has_own) = cleared(taken, &program.areas, self.stub, spared);
         self.has_own_vdso = has_own;
         if !has_own {
+            if self.is_at_home
+                && let Some(unused) = spare_vdso::place(&own, program)
+            {
+                (calls, _) = cleared(Some(&own), &unused, self.stub, spared);
+            }
             let vdso = program.areas.iter().find(|area| area.kind == Kind::Vdso);
             self.copy = vdso.map(|area| (area.start, vec![0; area.len() as usize]));
             // What the program mapped in place of home's vvar pages could not return home.

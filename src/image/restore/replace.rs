@@ -153,6 +153,7 @@ pub fn replace_or_report(
         ..Empty::default()
     };
     let mut builder = GuestBuilder::of(empty, program, places, (files, Gate::new()?))?;
+    builder.is_at_home = true;
     let [data, space] = program.memory_limits;
     builder.limits = [(RLIMIT_DATA, data), (RLIMIT_AS, space)];
     if let Err(error) = builder.take_over(replacement.standing.executable.as_deref()) {

@@ -232,6 +232,8 @@ def meaningless(c):
         yield "the queue of log records must be inherited"
     if c.failure == "none" and (c.moment != "first" or c.point != "before"):
         yield "only a failure has a moment"
+    if c.failure == "restart" and c.children == "times":
+        yield "CPU times begin at zero after a restart"
     if not c.gates_tasks and c.point != "before":
         yield "only a task of the first pool has points"
     if c.meet in ("timed", "busy") and not c.is_threaded:

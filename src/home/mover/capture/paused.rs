@@ -8,6 +8,7 @@ use crate::home::mover::capture::seize::{self, Held, HeldThread};
 use crate::home::mover::interrupted::{lasting, rollback, transfers_back};
 use crate::image::Area;
 use crate::image::format::calls::Calls;
+use crate::migrate::deputy::Deputy;
 use crate::sys::stub::Snapshot;
 use crate::sys::{abi, mem, procfs, unix};
 use crate::wire::channel::FRAME;
@@ -35,6 +36,12 @@ impl Paused {
     /// Call once the process has migrated or is frozen. Whoever resumes it will deliver the signals.
     pub fn disown(&mut self) {
         self.must_end_waits = false;
+    }
+
+    /// Leaves this without threads, which it does not resume.
+    pub fn take_deputies(&mut self) -> Vec<Deputy> {
+        self.disown();
+        self.threads.drain(..).map(|it| it.deputy).collect()
     }
 
     /// Sends `SIGSTOP`, after which the stubs no longer answer.

@@ -133,6 +133,8 @@ pub(in crate::home) struct Running<'a> {
     pub interrupted: Begun,
     resumes_as: GoesOn,
     vma_flags: Option<Vec<Noted>>,
+    /// The threads that this mover has stopped already.
+    pub traced: Vec<i32>,
 }
 
 impl<'a> Running<'a> {
@@ -147,6 +149,7 @@ impl<'a> Running<'a> {
             interrupted,
             resumes_as,
             vma_flags: None,
+            traced: Vec::from_iter(process.job.start.map(|_| process.job.pid)),
         }
     }
 
@@ -180,10 +183,9 @@ impl<'a> Running<'a> {
         let (job, since) = (self.process.job, Instant::now());
         let fds = procfs::FdsReadOnce::new(job.pid);
         let has_many_fds = self.resumes_as == GoesOn::Itself && many_fds::postpone(job, &fds);
-        let already_stopped = Vec::from_iter(job.start.map(|_| job.pid));
         let held = seize::seize_as(
             job.pid,
-            already_stopped,
+            self.traced,
             job.filters,
             self.warden,
             if_lost,

@@ -72,26 +72,26 @@ pub fn stubs_for(program: &Program) -> u64 {
         .map_or(0, |last| last as u64 + 1)
 }
 
+/// The threads of a checkpoint, whose timeouts have not run since it was taken.
+pub(crate) fn resumed_now(program: &Program) -> Vec<Thread> {
+    let since = realtime_ns().saturating_sub(program.sent.real_ns).max(0) as u64;
+    let mut threads = program.threads.clone();
+    for thread in &mut threads {
+        if let Resume::TimeLeft { until, .. } = &mut thread.resume {
+            *until = until.saturating_add(since);
+        }
+    }
+    threads
+}
+
 /// Has the threads of a program that has just become what it was be in the calls in which they were.
 pub fn go_in(replaced: &Replaced, program: &Program) -> io::Result<()> {
-    let since = realtime_ns().saturating_sub(program.sent.real_ns).max(0) as u64;
     let tids = replaced.threads();
-    let pid = tids[0];
-    for ((at, thread), tid) in (0..stubs_for(program)).zip(&program.threads).zip(tids) {
+    let (pid, threads) = (tids[0], resumed_now(program));
+    for ((at, thread), tid) in (0..stubs_for(program)).zip(threads).zip(tids) {
         let base = stub_of(program.stub, at);
-        let resume = match thread.resume {
-            Resume::TimeLeft { nr, until } => Resume::TimeLeft {
-                nr,
-                until: until.saturating_add(since),
-            },
-            ref other => other.clone(),
-        };
         stubs::write_code(pid, base)?;
-        let thread = Thread {
-            tid,
-            resume,
-            ..thread.clone()
-        };
+        let thread = Thread { tid, ..thread };
         let regs = goes_on(pid, base, &thread)?;
         tracee::set_regs(tid, &Regs::from_array(regs))?;
     }

@@ -1,4 +1,4 @@
-//! Checkpoints of a process tree. All members return home and stay there until one mover has them.
+//! Checkpoints of a process tree. All members return home or are frozen, and stay so until one mover has them.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 use crate::home::mover::inject::stubs;
 use crate::home::mover::{Job, Other, OutJob, Saving};
 use crate::home::warden::checkpoint::Checkpoints;
+use crate::home::warden::checkpoint::thaws::Stage;
 use crate::home::warden::migration::Movers;
 use crate::home::warden::tree::{Process, Tree, children_of};
 use crate::image::format::areas;
 use crate::image::{Area, Kind};
 use crate::sys::ids::Pid;
 use crate::sys::{abi, procfs};
-use crate::wire::control::{After, Target};
+use crate::wire::control::{After, Frozen, Target};
 use crate::wire::refusal::Refusal;
 
 const GATHER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -60,6 +61,23 @@ impl Checkpoints {
         self.group.take_if(|group| group.leader == leader).is_some()
     }
 
+    /// A stopped process could not be thawed. A member is frozen at most once for each checkpoint.
+    pub fn may_freeze_member(&self, pid: Pid) -> bool {
+        self.group
+            .as_ref()
+            .is_some_and(|it| it.then != After::Stops)
+            && !self.thaws.all.contains_key(&pid)
+    }
+
+    /// The others get more time, and this one goes back only when it is thawed.
+    pub fn on_member_frozen(&mut self, pid: Pid) {
+        self.thaws.set_stage(pid, Stage::Waiting);
+        self.update(pid, |it| it.return_to = None);
+        if let Some(group) = &mut self.group {
+            group.deadline = Instant::now() + GATHER_TIMEOUT;
+        }
+    }
+
     pub(super) fn on_member_outcome(&mut self, failure: Option<String>) {
         if let Some(group) = &mut self.group {
             group.obstacle = failure.or(group.obstacle.take());
@@ -88,9 +106,10 @@ impl Checkpoints {
             }
             (Some(_), _) => Ok(false),
             // The host of a remotely forked member may not have reported yet.
-            (None, _) => Ok(!members
-                .iter()
-                .any(|pid| stubs::is_deputy(pid.0).unwrap_or(false))),
+            (None, _) => Ok(members.iter().all(|pid| {
+                tree.is(*pid, |it| it.frozen() != Frozen::No)
+                    || !stubs::is_deputy(pid.0).unwrap_or(false)
+            })),
         }
     }
 

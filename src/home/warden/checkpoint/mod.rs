@@ -8,6 +8,7 @@
 mod group;
 mod restarts;
 mod space;
+pub mod thaws;
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
@@ -56,6 +57,7 @@ pub struct Checkpoints {
     exits: HashMap<Pid, Vec<Pid>>,
     pub(super) restarts: restarts::Restarts,
     pub(super) space: space::Space,
+    pub(super) thaws: thaws::Thaws,
 }
 
 impl Checkpoints {
@@ -68,6 +70,7 @@ impl Checkpoints {
             exits: HashMap::new(),
             restarts: Default::default(),
             space: Default::default(),
+            thaws: Default::default(),
         }
     }
 
@@ -89,6 +92,7 @@ impl Checkpoints {
     pub fn forget(&mut self, pid: Pid) {
         self.schedules.remove(&pid);
         self.due.remove(&pid);
+        self.thaws.all.remove(&pid);
     }
 
     fn set_due(&mut self, pid: Pid, due: Option<Instant>) {

@@ -21,6 +21,9 @@ impl Warden {
         let may_wait = !process.settings().locked && process.settings().freezable;
         let why = match process.target() {
             Some(Target::Freeze { why, kill: None }) => why,
+            Some(Target::Gather) if self.checkpoints.thaws.is_planned(offer.pid) => {
+                Frozen::Preempted
+            }
             Some(to) if to.is_at_home() || to == Target::Node(self.home()) => return None,
             _ if offer.demand.urgency == Urgency::Evicted && may_wait => Frozen::Preempted,
             _ => return None,

@@ -8,6 +8,7 @@
 mod checkpoint;
 mod checks;
 mod freeze;
+mod large_jobs;
 mod limits;
 mod location;
 mod loss;

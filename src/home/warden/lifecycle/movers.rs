@@ -295,7 +295,8 @@ impl Warden {
             return;
         };
         self.summarize(|it| it.traffic.on_mover_exit(id));
-        self.checkpoints.restarts.finish(id);
+        let unfinished = self.checkpoints.restarts.finish(id);
+        self.discard_restored(unfinished);
         let (pid, was_departing) = (mover.pid(), mover.departure().is_some());
         if (was_departing || mover.is_recovering()) && self.leases.mover_has_any(id) {
             self.check_soon(pid);

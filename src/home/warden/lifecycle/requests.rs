@@ -89,7 +89,7 @@ impl Warden {
                 }
             }
             Route::Checkpoint(then) => self.checkpoint(pid, then),
-            Route::Hold => {}
+            Route::Hold => self.hold_member(pid),
             Route::Depart(_) if request.is_worker && self.is_held(pid) => {
                 let why = Refusal::passing("a sibling has had to return home");
                 self.complete(pid, Outcome::Stayed(why));

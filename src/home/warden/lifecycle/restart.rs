@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use crate::home::mover::roles::{FromMoverExt, Role, Roles};
 use crate::home::warden::Warden;
+use crate::home::warden::checkpoint::thaws::{Stage, Thaw};
 use crate::home::warden::migration::MoverId;
 use crate::home::warden::tree::Process;
 use crate::sys::ids::Pid;
@@ -20,6 +21,14 @@ impl Warden {
                 self.movers.send(id, &roles);
             }
             FromMoverExt::Restored(roles) => self.on_job_restored(id, pid, &roles),
+            FromMoverExt::AskRoom => {
+                let free = self.memory.room(&self.tree, pid).free;
+                self.movers.send(id, &free);
+            }
+            FromMoverExt::Freezes { pid, bytes } => {
+                let (stage, node) = (Stage::Waiting, None);
+                (self.checkpoints.thaws.all).insert(Pid(pid), Thaw { stage, bytes, node });
+            }
         }
     }
 
@@ -51,6 +60,7 @@ impl Warden {
                 pid,
                 ..Role::default()
             });
+            self.tree.update(Pid(pid), Process::refresh_frozen);
             self.pools.workers.restore(&role);
             sampler.iter().for_each(|it| it.on_restored(&role));
             if role.is_worker || role.has_migrated {

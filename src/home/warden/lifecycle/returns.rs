@@ -74,6 +74,7 @@ impl Warden {
         if !self.tree.is_alive(pid) {
             return;
         }
+        self.plan_freeze(&offer);
         if let Some(why) = self.reason_to_freeze(&offer, now) {
             self.freeze_guest(offer, why);
         } else if let Err(why) = self.find_room(pid, demand, now) {

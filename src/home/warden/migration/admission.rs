@@ -99,6 +99,7 @@ pub fn admit(
                 None => refuse("it is frozen"),
             },
             Target::Save(_) => refuse("it is frozen"),
+            Target::Gather => Admission::Proceed,
             _ => Admission::Report(Outcome::Done),
         };
     }

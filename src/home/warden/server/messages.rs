@@ -410,6 +410,7 @@ impl Warden {
                 .node()
                 .and(self.outages.describe(pid).or(self.probes.describe(pid)))
                 .or_else(|| self.recoveries.describe(pid))
+                .or_else(|| self.checkpoints.thaws.describe(pid))
                 .or_else(|| self.returns.describe(pid, Instant::now()))
                 .or_else(|| self.obstacle_to_list(pid)),
             locked: settings.locked,

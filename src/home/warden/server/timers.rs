@@ -50,7 +50,9 @@ impl Warden {
     }
 
     fn needs_scans(&self) -> bool {
-        self.checkpoints.is_gathering() || self.pins.any_waiting(&self.tree)
+        self.checkpoints.is_gathering()
+            || !self.checkpoints.thaws.all.is_empty()
+            || self.pins.any_waiting(&self.tree)
     }
 
     fn next_check(&self) -> Option<Instant> {
@@ -130,6 +132,7 @@ impl Warden {
 
     fn scan(&mut self, now: Instant) {
         self.gather();
+        self.thaw_members();
         for pid in self.pins.due(&self.tree, now) {
             if !self.pins.postpone(&self.tree, pid, now) {
                 continue;

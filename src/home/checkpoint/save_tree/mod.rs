@@ -1,44 +1,42 @@
 //! A checkpoint of several processes as they are at one instant: all of them stand still while it is taken, one after the other.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod reading;
+
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use crate::home::checkpoint::alike::Common;
-use crate::home::checkpoint::members::{asks, ended, family, kin, restart_warning};
+use crate::home::checkpoint::members::{asks, family, restart_warning};
 use crate::home::checkpoint::save::{self, Sink};
 use crate::home::checkpoint::saved::data_files::DataFiles;
 use crate::home::checkpoint::saved::earlier::Former;
 use crate::home::checkpoint::saved::job::JobRecord;
 use crate::home::checkpoint::saved::omissions::{self, Omissions};
-use crate::home::checkpoint::saved::tree::catalogue::Catalogue;
 use crate::home::checkpoint::saved::tree::record::Record;
-use crate::home::checkpoint::saved::tree::{Member, Tree, restorable, under_way};
+use crate::home::checkpoint::saved::tree::under_way;
 use crate::home::checkpoint::saved::unfinished::Unfinished;
-use crate::home::checkpoint::sharing::{is_shared, may_share, written_files};
-use crate::home::interface::Settings;
+use crate::home::checkpoint::sharing::may_share;
 use crate::home::mover::capture::paused::Paused;
-use crate::home::mover::capture::process::Process;
 use crate::home::mover::capture::seize;
 use crate::home::mover::capture::stop::GoesOn;
 use crate::home::mover::capture::tracking;
-use crate::home::mover::capture::unprotect::Unprotected;
+use crate::home::mover::frozen::FrozenProcess;
 use crate::home::mover::inject::stubs;
 use crate::home::mover::interrupted::begun::Begun;
+use crate::home::mover::store::park;
 use crate::home::mover::{Other, OutJob, Saving};
-use crate::image::format::areas::MEMORY_DIR;
 use crate::image::format::{areas, home_attributes};
 use crate::image::store::page_file::put::Intake;
 use crate::image::transfer::copier::whole::Whole;
-use crate::image::{Area, Kind, Program};
 use crate::migrate::fault;
 use crate::migrate::outgoing::worthwhile;
 use crate::sys::errno::gone;
-use crate::sys::{connections, procfs, pty, room, tracked, unix};
+use crate::sys::{connections, procfs, room, tracked, unix};
 use crate::wire::client::Welcome;
-use crate::wire::control::After;
+use crate::wire::control::{After, Frozen};
 use crate::wire::refusal::Refusal;
 
 /// How long it is tried to have all of them stand still: one may be making a process, or in a call that does not end at once.
@@ -70,6 +68,7 @@ pub(super) fn try_save(
         here: *welcome,
         record,
         parts: BTreeMap::new(),
+        frozen: BTreeMap::new(),
         former: save::before(job.pid, &saving.settings).and_then(|path| Former::find(&path)),
     };
     let mut omissions = Omissions::of(&taking.family());
@@ -88,6 +87,8 @@ pub(super) fn try_save(
     let files = DataFiles::of_tree(&tree);
     tree.stamps.extend(files.stamps()?);
     let count = still.len();
+    // Their locks would keep the warden's movers waiting.
+    taking.frozen.clear();
     let finish = || -> Result<(), Refusal> {
         fault::point("save.rest")?;
         let former = taking.former.as_ref();
@@ -138,6 +139,7 @@ struct Taking<'a> {
     record: Record,
     /// Of those that have memory there already.
     parts: BTreeMap<i32, Part>,
+    frozen: BTreeMap<i32, Rc<FrozenProcess>>,
     /// The checkpoint before this one.
     former: Option<Former>,
 }
@@ -195,6 +197,7 @@ impl<'a> Taking<'a> {
     fn write_early(&mut self, warden: &mut UnixStream) -> Result<(), Refusal> {
         let mut large = self.family();
         large.retain(|pid| worthwhile(*pid).unwrap_or(false) && !asks(*pid));
+        large.retain(|pid| park::why(*pid) == Frozen::No);
         for pid in &large {
             let mut part = Part::none(*pid);
             let watch = tracking::watch(*pid, warden, &mut part.begun);
@@ -246,6 +249,7 @@ impl<'a> Taking<'a> {
         loop {
             self.stop_the_rest(&mut still, warden)?;
             let mut takers = under_way::takers(still.keys().copied(), &self.saving.inherited);
+            takers.retain(|pid| !self.frozen.contains_key(pid));
             if self.saving.asked.is_some() {
                 // It would ask again.
                 takers.remove(&self.job.pid);
@@ -298,6 +302,13 @@ impl<'a> Taking<'a> {
     }
 
     fn stop_one(&mut self, pid: i32, warden: &mut UnixStream) -> Result<Paused, Refusal> {
+        if let Some((frozen, threads)) = FrozenProcess::take(pid)? {
+            if self.saving.then == After::Stops {
+                return Err(Refusal::lasting("it is frozen"));
+            }
+            self.frozen.insert(pid, Rc::new(frozen));
+            return Ok(threads);
+        }
         stubs::must_be_here(pid)?;
         let begun = self.parts.get_mut(&pid);
         let begun = begun.map_or_else(Begun::of_sleeps, |part| {
@@ -320,161 +331,12 @@ impl<'a> Taking<'a> {
     fn examine(&self, still: &mut BTreeMap<i32, Paused>, found: &mut Omissions) -> io::Result<()> {
         let mut family = self.family();
         family.retain(|pid| !asks(*pid));
-        omissions::check(&family, &self.saving.inherited)?;
-        found.add_tree(&family, &self.saving.inherited);
+        let mut unsaved = self.saving.inherited.clone();
+        unsaved.extend(self.frozen.values().flat_map(|it| it.own_files()));
+        omissions::check(&family, &unsaved)?;
+        found.add_tree(&family, &unsaved);
         still
             .iter_mut()
             .try_for_each(|(pid, held)| found.add_stopped(*pid, &mut held[0].deputy))
-    }
-
-    /// Reads all that is lacking of those that stand still, and prints the warnings unless they are refused.
-    fn read(
-        &mut self,
-        still: &mut BTreeMap<i32, Paused>,
-        omissions: &mut Omissions,
-        warning: Option<String>,
-    ) -> Result<(Tree, Vec<(Program, Intake)>), Refusal> {
-        let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", self.saving.file));
-        let mut catalogue = Catalogue::new(&self.saving.inherited);
-        let written = written_files(still.values().flat_map(|held| &held.areas));
-        let (members, images) = self.read_members(still, &mut catalogue, &written)?;
-        // Refuse before reading the memory, which takes longest.
-        let outline = catalogue.tree(members)?;
-        restorable::check(&outline)?;
-        omissions.add_members(&outline);
-        let mut members = outline.members;
-        let mut programs: Vec<(Program, Intake)> = Vec::new();
-        let mut common = Common::default();
-        let living = members.iter_mut().filter(|member| member.ended.is_none());
-        for (member, mut program) in living.zip(images) {
-            let Some(held) = still.get_mut(&member.pid) else {
-                continue;
-            };
-            let shared = |area: &mut Area| is_shared(area, &written);
-            let shared: Vec<Area> = program.areas.extract_if(.., shared).collect();
-            let present = (&program.common.inside[..], &program.common.contents[..]);
-            member.views = catalogue.views(member.pid, &shared, present);
-            let mut part = self
-                .parts
-                .remove(&member.pid)
-                .unwrap_or_else(|| Part::none(member.pid));
-            let deputy = &mut held[0].deputy;
-            let opened = Unprotected::open(member.pid, &program.areas, deputy)?;
-            let kin = common.kin(&program.areas, member.parent, &programs);
-            let mut out = self.record.memory(&mut part.intake).beside(kin);
-            let read = part.memory.send_last(&program, &mut out);
-            opened.close(deputy)?;
-            read.map_err(cannot)?;
-            part.intake.end_last();
-            common.add(&program.areas, programs.len());
-            let asked = self.saving.asked;
-            let own =
-                asked.filter(|(tid, _)| program.threads.iter().any(|thread| thread.tid == *tid));
-            save::make_lasting(member.pid, &mut program, own)?;
-            programs.push((program, part.intake));
-        }
-        catalogue.check_views()?;
-        catalogue.add_closed_memory_files(&Vec::from_iter(members.iter().map(|it| it.pid)));
-        fault::point("save.read")?;
-        let mut tree = catalogue.tree(members)?;
-        let mut warnings = Vec::from_iter(warning.or(restorable::descriptor_shortage(&tree)));
-        warnings.extend(omissions.warnings());
-        if !warnings.is_empty() {
-            // This is the last check that can refuse the job.
-            DataFiles::of_tree(&tree).stamps()?;
-            catalogue.warn(&tree.members[0], &warnings)?;
-            tree = catalogue.tree(tree.members)?;
-        }
-        self.record.add_contents(&catalogue).map_err(cannot)?;
-        Ok((tree, programs))
-    }
-
-    /// Describes all processes, and the programs of those that are alive.
-    fn read_members(
-        &self,
-        still: &mut BTreeMap<i32, Paused>,
-        catalogue: &mut Catalogue,
-        written: &BTreeSet<(u64, u64)>,
-    ) -> Result<(Vec<Member>, Vec<Program>), Refusal> {
-        let (family, mut members, mut images) = (self.family(), Vec::new(), Vec::new());
-        for pid in &family {
-            let Some(held) = still.get_mut(pid) else {
-                let zombie = ended(*pid, &family);
-                if zombie.as_ref().is_some_and(|it| it.ended == Some(0))
-                    && tracked::is_concealed(*pid)
-                {
-                    let why = "its exit status cannot be read before its parent has waited for it";
-                    return Err(Refusal::passing(why).of_process(*pid));
-                }
-                members.extend(zombie);
-                continue;
-            };
-            let program = self.image(*pid, held, written)?;
-            let channels = program.threads.iter().map(|thread| thread.channel_fd);
-            let deputy = &mut held[0].deputy;
-            let (threads, alarms) = save::besides(*pid, &program.threads, deputy)?;
-            let member = self.member(*pid, &family)?;
-            members.push(Member {
-                standing: home_attributes::of(deputy, *pid, member.parent != 0)?,
-                threads,
-                alarms,
-                descriptors: catalogue.descriptors(*pid, &channels.collect::<Vec<_>>())?,
-                ..member
-            });
-            images.push(program);
-        }
-        catalogue.settle()?;
-        for member in &mut members {
-            let terminal = procfs::stat(member.pid).map_or(0, |stat| stat.terminal);
-            member.terminal = pty::number(terminal).and_then(|it| catalogue.master_of(it.into()));
-            member.has_outer_terminal = terminal != 0 && member.terminal.is_none();
-        }
-        Ok((members, images))
-    }
-
-    fn member(&self, pid: i32, family: &[i32]) -> io::Result<Member> {
-        let settings = match self.others.iter().find(|other| other.pid == pid) {
-            _ if pid == self.job.pid => self.saving.settings.clone(),
-            Some(Other {
-                settings: Some(own),
-                ..
-            }) => own.clone(),
-            _ => inherited(&self.saving.settings),
-        };
-        let (command, directory) = save::command_of(pid)?;
-        Ok(Member {
-            command,
-            directory,
-            umask: procfs::status(procfs::living(pid))?.umask,
-            settings,
-            ..kin(pid, family)?
-        })
-    }
-
-    fn image(
-        &self,
-        pid: i32,
-        held: &mut Paused,
-        written: &BTreeSet<(u64, u64)>,
-    ) -> Result<Program, Refusal> {
-        let job = self.job_of(pid);
-        let mut areas = std::mem::take(&mut held.areas);
-        for area in areas.iter_mut().filter(|area| is_shared(area, written)) {
-            let path = area.file.as_ref().map_or("", |file| &file.path);
-            if path.starts_with(MEMORY_DIR) {
-                // What there is of it is told of such only.
-                (area.kind, area.shared) = (Kind::Common, false);
-            }
-        }
-        let process = Process::for_checkpoint(&job, &self.here);
-        Ok(process.image(held, areas, None)?.program)
-    }
-}
-
-/// What children of the first process have that were not told otherwise.
-fn inherited(settings: &Settings) -> Settings {
-    Settings {
-        nmigs: 0,
-        ..settings.without_checkpoints()
     }
 }

@@ -1,0 +1,123 @@
+//! Saves and restarts a job that is larger than its home, by keeping its workers frozen meanwhile.
+
+use std::time::Instant;
+
+use super::memory::server_for;
+use super::returns::SMALL;
+use crate::config::{Paths, joining};
+use crate::home::mover::store::park;
+use crate::home::mover::{Freeze, Job};
+use crate::home::warden::Warden;
+use crate::home::warden::checkpoint::thaws::{Stage, Thaw};
+use crate::home::warden::link::nodes;
+use crate::home::warden::memory::Offer;
+use crate::home::warden::outage::tell_user;
+use crate::home::warden::tree::{Process, Request};
+use crate::sys::ids::Pid;
+use crate::sys::{room, unix};
+use crate::wire::control::{Frozen, Target};
+
+/// A smaller process returns so quickly that a login node does not notice it.
+const LOGIN_NODE_LIMIT: u64 = 64 << 20;
+
+impl Warden {
+    /// Decides whether a process that returns for a tree checkpoint is to be frozen.
+    pub(super) fn plan_freeze(&mut self, offer: &Offer) {
+        let (pid, bytes) = (offer.pid, offer.demand.size);
+        let is_gathered =
+            |it: &&Process| it.target() == Some(Target::Gather) && it.settings().freezable;
+        let Some(node) = self.tree.get(pid).filter(is_gathered).map(Process::node) else {
+            return;
+        };
+        if bytes < SMALL || !self.checkpoints.may_freeze_member(pid) {
+            return;
+        }
+        let remote = self.tree.iter().filter(|it| !it.is_home()).count() as u64;
+        let spares_home = bytes >= LOGIN_NODE_LIMIT && joining::is_thawing(&Paths::from_env());
+        if spares_home || !self.has_ample_room(pid, bytes.saturating_mul(remote)) {
+            let stage = Stage::Planned;
+            (self.checkpoints.thaws.all).insert(pid, Thaw { stage, bytes, node });
+        }
+    }
+
+    /// A member of a tree checkpoint is at home. If its freeze fails, it is saved like any other.
+    pub(super) fn hold_member(&mut self, pid: Pid) {
+        if !self.checkpoints.thaws.is_planned(pid) {
+            return;
+        }
+        self.checkpoints.on_member_frozen(pid);
+        if self.tree.is(pid, |it| it.frozen() == Frozen::No)
+            && let Some(job) = self.mover_job(pid, self.home(), None)
+        {
+            let (why, kill) = (Frozen::Preempted, None);
+            self.start_local_mover(pid, &Job::Freeze(job, Freeze { why, kill }));
+        }
+    }
+
+    /// These processes of a failed restart would otherwise stay frozen.
+    pub(super) fn discard_restored(&mut self, pids: Vec<Pid>) {
+        for pid in pids {
+            if self.checkpoints.thaws.all.remove(&pid).is_some() {
+                let _ = unix::kill(pid.0, unix::SIGKILL);
+            }
+        }
+    }
+
+    /// Sends the frozen processes to servers. Those that pass through home's memory go one at a time.
+    pub(crate) fn thaw_members(&mut self) {
+        if self.checkpoints.is_gathering() || self.launcher.fd().is_some() {
+            return;
+        }
+        let has_manager = joining::is_thawing(&Paths::from_env());
+        let (mut next, mut is_busy) = (None, false);
+        for (pid, thaw) in self.checkpoints.thaws.all.clone() {
+            if self.tree.is(pid, Process::has_request) || self.movers.has(pid) {
+                is_busy = true;
+            } else if !self.tree.is(pid, |it| it.frozen() == Frozen::Preempted) {
+                self.checkpoints.thaws.all.remove(&pid);
+            } else if park::guest_mb(pid.0).is_some() {
+                // If its node refuses, the manager finds another.
+                self.checkpoints.thaws.all.remove(&pid);
+                thaw.node
+                    .into_iter()
+                    .for_each(|it| self.send_to(pid, Target::Node(it)));
+            } else if thaw.stage == Stage::Leaving {
+                self.checkpoints.thaws.all.remove(&pid);
+                tell_user(
+                    &self.tree,
+                    pid,
+                    &format!("process {pid} cannot be thawed: see \"mos ps\""),
+                );
+            } else if !has_manager {
+                next.get_or_insert((pid, thaw));
+            }
+        }
+        if let Some((pid, thaw)) = next.filter(|_| !is_busy) {
+            self.thaw_member(pid, thaw);
+        }
+    }
+
+    fn thaw_member(&mut self, pid: Pid, Thaw { bytes, node, .. }: Thaw) {
+        let may_migrate = self.tree.is(pid, |it| !it.settings().locked);
+        let node =
+            node.or_else(|| server_for(bytes, &mut nodes::candidates()).filter(|_| may_migrate));
+        let fits = match node {
+            Some(_) => self.memory.room(&self.tree, pid).free > bytes + room::reserve_for(bytes),
+            None => self.has_ample_room(pid, bytes),
+        };
+        if fits {
+            self.checkpoints.thaws.set_stage(pid, Stage::Leaving);
+            self.send_to(pid, Target::Continue);
+            node.into_iter()
+                .for_each(|it| self.submit(pid, Request::queued(Target::Node(it))));
+            return;
+        }
+        // Those that have left may still have their old pages here.
+        self.send_hosts(self.home_copies.reclaim_all(&self.tree));
+        if self.checkpoints.thaws.on_blocked(Instant::now()) {
+            let text =
+                "some processes stay frozen until a node has the memory for them: see \"mos ps\"";
+            tell_user(&self.tree, pid, text);
+        }
+    }
+}
