@@ -58,7 +58,7 @@ fn a_lack_of_space_or_namespaces_is_reported_at_the_start() {
         grep -q "too little for a checkpoint" said || fail "$(cat said)"
         needs_namespaces
         unshare -Ur sh -c 'for kind in user pid; do echo 0 >/proc/sys/user/max_${kind}_namespaces; done
-            exec setpriv --bounding-set=-all --inh-caps=-all mos up -C run nowhere.invalid -- true' 2>said
+            MOS_SSH=false exec setpriv --bounding-set=-all --inh-caps=-all mos up -C run beta -- true' 2>said
         grep -q "can be saved but not restarted here" said || fail "$(cat said)"
         "#,
     );
