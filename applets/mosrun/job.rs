@@ -18,7 +18,8 @@ use crate::wire::queue::{Allowed, Ticket};
 
 use super::batch::{BatchOptions, Failure, Start, connect, exclude, not_started};
 use super::queueing::{Placement, QueueOptions, Retries};
-use super::{Mistake, Wanted, mistake, report};
+use super::report;
+use super::wanted::{Mistake, Wanted, mistake};
 use crate::applets::common::leave_wrapper;
 use crate::applets::workers::{self, Workers, tool};
 use crate::applets::{job_ids, nproc};
