@@ -193,7 +193,12 @@ class Gate:
 
 
 def start(request):
+    # A job that leads a session cannot be saved with an orphan, such as the template of workers.
+    leads_session = request["failure"] != "restart"
+
     def prepare():
+        if not leads_session:
+            os.setpgrp()
         # The runner may have been started in the background, or by nohup.
         for number in signal.SIGHUP, signal.SIGINT, signal.SIGQUIT:
             signal.signal(number, signal.SIG_DFL)
@@ -209,7 +214,7 @@ def start(request):
             stdin=subprocess.DEVNULL,
             stdout=file if path else subprocess.PIPE,
             stderr=subprocess.PIPE,
-            start_new_session=True,
+            start_new_session=leads_session,
             preexec_fn=prepare,  # noqa: PLW1509
         )
 
