@@ -234,6 +234,8 @@ def meaningless(c):
         yield "only a failure has a moment"
     if c.failure == "restart" and c.children == "times":
         yield "CPU times begin at zero after a restart"
+    if c.failure == "restart" and c.change == "removed":
+        yield "a process in a removed directory cannot be saved"
     if not c.gates_tasks and c.point != "before":
         yield "only a task of the first pool has points"
     if c.meet in ("timed", "busy") and not c.is_threaded:
