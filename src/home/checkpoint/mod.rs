@@ -7,9 +7,11 @@
 
 mod alike;
 mod members;
+mod overflow;
 pub mod restart;
 pub mod restore;
 mod save;
 mod save_tree;
 pub mod saved;
+mod sharing;
 pub(super) mod take;

@@ -5,11 +5,13 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
 
+use crate::home::checkpoint::overflow;
 use crate::home::checkpoint::saved::options::Overrides;
 use crate::home::checkpoint::saved::relocation::Relocation;
 use crate::home::checkpoint::saved::tree::record::SavedTree;
 use crate::home::checkpoint::saved::{Checkpoint, Saved, with_path};
 use crate::home::mover::interrupted::lasting;
+use crate::home::mover::roles::FromMoverExt;
 use crate::home::mover::{FromMover, register};
 use crate::image::Program;
 use crate::image::restore::replace::{self, Replacement, Shared};
@@ -17,7 +19,7 @@ use crate::migrate::fault;
 use crate::sys::locks::Lock;
 use crate::sys::tracked::copy_of_descriptor;
 use crate::sys::{cpu, procfs, socket, tracked};
-use crate::wire::client::Client;
+use crate::wire::client::{Client, Welcome};
 use crate::wire::control::Outcome;
 use crate::wire::cpu::Cpu;
 use crate::wire::frame::{read_frame, write_frame};
@@ -105,7 +107,9 @@ fn try_restart(
         Checkpoint::One(saved) => {
             restart_one(pid, *saved, warden, &here.cpu, report).map(|()| false)
         }
-        Checkpoint::Tree(saved) => restart_tree(pid, *saved, warden, &here.cpu).map(|()| true),
+        Checkpoint::Tree(saved) => {
+            restart_tree(pid, *saved, (warden, client), &here).map(|()| true)
+        }
     }
 }
 
@@ -122,6 +126,8 @@ fn restart_one(
     fault::point("restart.memory")?;
     let settings = saved.head.settings.clone();
     write_frame(warden, &FromMover::Becomes { pid, settings })?;
+    let mut roles = saved.job.roles.clone();
+    roles.processes.iter_mut().for_each(|it| it.pid = pid);
     let (program, threads) = (saved.program.clone(), saved.head.threads.clone());
     let locks = saved.head.files.iter();
     let locks: Vec<(i32, Lock)> = locks
@@ -140,6 +146,7 @@ fn restart_one(
     };
     let replaced = replace::replace_or_report(pid, replacement, saved.memory()?, report)?;
     lasting::go_in(&replaced, &program).map_err(report)?;
+    FromMoverExt::Restored(roles).send(warden).map_err(report)?;
     lasting::go_on(replaced, &program).map_err(report)
 }
 
@@ -147,12 +154,13 @@ fn restart_one(
 fn restart_tree(
     mosrun: i32,
     saved: SavedTree,
-    warden: &mut UnixStream,
-    here: &Cpu,
+    (warden, client): (&mut UnixStream, &mut Client),
+    here: &Welcome,
 ) -> io::Result<()> {
     for (program, _) in &saved.programs {
-        check_cpu(here, program)?;
+        check_cpu(&here.cpu, program)?;
     }
+    let to_freeze = overflow::select(&saved, warden)?;
     let (tree, mut stand) = (&saved.tree, Vec::new());
     for (at, (member, (program, _))) in tree.living().zip(&saved.programs).enumerate() {
         let pid = member.pid;
@@ -170,6 +178,10 @@ fn restart_tree(
         fault::point("restart.memory")?;
         let settings = member.settings.clone();
         write_frame(warden, &FromMover::Becomes { pid, settings })?;
+        let freezes = to_freeze.get(&pid).copied();
+        if let Some(bytes) = freezes {
+            FromMoverExt::Freezes { pid, bytes }.send(warden)?;
+        }
         let replacement = Replacement {
             program,
             threads: &member.threads,
@@ -179,13 +191,18 @@ fn restart_tree(
             locks: &locks.collect::<Vec<_>>(),
             closed: &all_but(pid, &kept)?,
             numbers: true,
-            stubs: lasting::stubs_for(program),
+            stubs: freezes.map_or(lasting::stubs_for(program), |_| 0),
         };
         let of = |error: io::Error| io::Error::new(error.kind(), format!("process {pid}: {error}"));
         let replaced = replace::replace(pid, replacement, saved.memory(at)?).map_err(of)?;
+        if freezes.is_some() {
+            overflow::freeze((replaced, program), here, warden, client).map_err(of)?;
+            continue;
+        }
         lasting::go_in(&replaced, program).map_err(of)?;
         stand.push((replaced, program));
     }
+    FromMoverExt::Restored(saved.job.roles.clone()).send(warden)?;
     for (replaced, program) in stand {
         lasting::go_on(replaced, program)?;
     }
@@ -194,7 +211,7 @@ fn restart_tree(
 }
 
 /// Fails if the program may depend on features or registers that this CPU lacks.
-fn check_cpu(here: &Cpu, program: &Program) -> io::Result<()> {
+pub(super) fn check_cpu(here: &Cpu, program: &Program) -> io::Result<()> {
     match program.cpu_needs().unmet_at_restart(here) {
         None => {
             Ok((program.check_registers(cpu::xfeatures()))

@@ -7,6 +7,7 @@
 pub(crate) mod depart;
 pub(super) mod freeze;
 pub(crate) mod freeze_guest;
+pub(super) mod frozen;
 pub(super) mod post_copy;
 pub(crate) mod recovery;
 pub(crate) mod return_home;
@@ -21,6 +22,7 @@ pub(crate) mod store;
 
 mod error;
 pub(super) mod job;
+pub(crate) mod roles;
 mod send_saved;
 
 pub use self::job::{Freeze, FromMover, Job, Leases, Other, OutJob, Saving, View, register};

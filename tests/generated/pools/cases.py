@@ -51,6 +51,8 @@ DIMENSIONS = {
         "outage": 0.4,
         "cut": 0.2,
         "pause": 0.4,
+        # CI selects these with --only.
+        "restart": 0.001,
     },
     # In a task of the first pool or of another. Or in the parent: amid the results of the
     # first call, between the calls, or after them.
@@ -230,6 +232,10 @@ def meaningless(c):
         yield "the queue of log records must be inherited"
     if c.failure == "none" and (c.moment != "first" or c.point != "before"):
         yield "only a failure has a moment"
+    if c.failure == "restart" and c.children == "times":
+        yield "CPU times begin at zero after a restart"
+    if c.failure == "restart" and c.change == "removed":
+        yield "a process in a removed directory cannot be saved"
     if not c.gates_tasks and c.point != "before":
         yield "only a task of the first pool has points"
     if c.meet in ("timed", "busy") and not c.is_threaded:

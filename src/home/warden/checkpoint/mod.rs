@@ -6,6 +6,9 @@
 //! keep the series; a restart continues the saved one.
 
 mod group;
+mod restarts;
+mod space;
+pub mod thaws;
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
@@ -52,6 +55,9 @@ pub struct Checkpoints {
     /// Processes terminated by `chkexit`, with their ancestors. Their exit status does not show a
     /// queue that they are unfinished.
     exits: HashMap<Pid, Vec<Pid>>,
+    pub(super) restarts: restarts::Restarts,
+    pub(super) space: space::Space,
+    pub(super) thaws: thaws::Thaws,
 }
 
 impl Checkpoints {
@@ -62,6 +68,9 @@ impl Checkpoints {
             group: None,
             inherited,
             exits: HashMap::new(),
+            restarts: Default::default(),
+            space: Default::default(),
+            thaws: Default::default(),
         }
     }
 
@@ -83,6 +92,7 @@ impl Checkpoints {
     pub fn forget(&mut self, pid: Pid) {
         self.schedules.remove(&pid);
         self.due.remove(&pid);
+        self.thaws.all.remove(&pid);
     }
 
     fn set_due(&mut self, pid: Pid, due: Option<Instant>) {

@@ -8,6 +8,7 @@
 mod checkpoint;
 mod checks;
 mod freeze;
+mod large_jobs;
 mod limits;
 mod location;
 mod loss;
@@ -18,6 +19,7 @@ mod pool;
 mod protection;
 mod recovery;
 mod requests;
+mod restart;
 mod returns;
 mod slots;
 mod start;
