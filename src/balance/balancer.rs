@@ -30,7 +30,7 @@ const SHUT: Time = 10_000;
 /// A question without answer is given up after so many milliseconds.
 const ANSWER_WAIT: Time = 1500;
 /// A move that is not over after so many milliseconds does not count any more.
-const MOVE_WAIT: Time = 60_000;
+pub(super) const MOVE_WAIT: Time = 60_000;
 /// After a move, or a refusal of the kernel to have it moved, a process is let be for so many milliseconds.
 const REST: Time = 30_000;
 /// The same after a refusal whose reason passes.
@@ -184,6 +184,7 @@ impl Balancer {
         let mut place = self.promises.upon(here);
         for (demand, memory, _) in self.leaving.values() {
             place.running = (place.running - demand.min(here.cpus)).max(0.0);
+            place.most -= (demand.min(here.cpus) - 1.0).max(0.0);
             place.mem_free += memory;
         }
         place
@@ -288,7 +289,7 @@ impl Balancer {
     pub fn asked(&mut self, from: Ipv4Addr, ask: &Ask, here: &Site, now: Time) -> Answer {
         let most = if self.unaware { 0.0 } else { here.most };
         // Those who are to leave are not gone yet: they may have to stay.
-        let mem_free = here.mem_free - self.growth_mb(here);
+        let mem_free = here.mem_free - self.growth_mb(here) - self.ledger.departed_mb(now);
         (self.promises).asked(
             from,
             ask,
@@ -310,8 +311,11 @@ impl Balancer {
         let open = self.asked.swap_remove(at);
         match open.what {
             Subject::Start(start) => self.hear(start, from, answer, now),
-            Subject::Move(_) if answer.yes => {
-                self.ledger.on_reply(from, Reply::new(answer, now + HEARD))
+            Subject::Move(id) if answer.yes => {
+                if open.is_for_room {
+                    self.ledger.keep_growth(id, self.growth.of(id), now);
+                }
+                self.ledger.on_reply(from, Reply::new(answer, now + HEARD));
             }
             Subject::Move(id) if open.is_for_room => self.ledger.on_refusal(id, from),
             Subject::Move(_) => {}

@@ -22,6 +22,9 @@ const ALLOCATION_DELAY: Time = 5000;
 const BASELINE_AGE: Time = 10_000;
 /// How long a node comes last for a process that has failed to get there.
 const REFUSAL_AGE: Time = 120_000;
+/// How long the growth of a process that has left for room is kept free. Its new node needs up to
+/// half of that to measure it.
+const DEPARTURE_AGE: Time = 60_000;
 
 /// What a process takes of a node.
 #[derive(Clone, Copy)]
@@ -74,6 +77,8 @@ pub(crate) struct Ledger {
     nodes: HashMap<u64, Ipv4Addr>,
     /// The nodes that each process has failed to reach, the latest last, and until when that counts.
     refusals: HashMap<u64, (Vec<Ipv4Addr>, Time)>,
+    /// The expected growth of each process that has left this node for room, and until when that counts.
+    departed: HashMap<u64, (f64, Time)>,
     now: Time,
 }
 
@@ -144,6 +149,7 @@ impl Ledger {
             return;
         }
         self.refusals.retain(|_, (_, until)| now < *until);
+        self.departed.retain(|_, (_, until)| now < *until);
         self.accounts.retain(|_, account| {
             let is_over = |it: &mut Claim| it.worker.is_none() && !it.lacks_memory(now);
             for claim in account.claims.extract_if(.., is_over) {
@@ -201,10 +207,25 @@ impl Ledger {
         *other + claimed
     }
 
-    /// The memory of all claims that the report of `node` may lack.
-    pub(super) fn unreported_mb(&self, node: Ipv4Addr) -> f64 {
+    /// The memory of the claims that a present measurement of `node` may lack: those in transit, and
+    /// those of new workers.
+    pub(super) fn unallocated_mb(&self, node: Ipv4Addr) -> f64 {
+        let counts =
+            |it: &Claim| it.lacks_memory(self.now) && (it.is_in_transit || it.worker.is_some());
         let account = self.accounts.get(&node);
-        account.map_or(0.0, |it| it.megabytes(|it| it.lacks_memory(self.now)))
+        account.map_or(0.0, |it| it.megabytes(counts))
+    }
+
+    /// A process leaves this node for room. Its new node does not know of its growth yet, and would
+    /// send it back if this one is faster.
+    pub(super) fn keep_growth(&mut self, id: u64, megabytes: f64, now: Time) {
+        self.departed.insert(id, (megabytes, now + DEPARTURE_AGE));
+    }
+
+    /// What this node keeps out of its replies for such processes.
+    pub(super) fn departed_mb(&self, now: Time) -> f64 {
+        let recent = self.departed.values().filter(|it| now < it.1);
+        recent.map(|it| it.0).sum()
     }
 
     pub(super) fn reply(&self, node: Ipv4Addr) -> Option<Reply> {
@@ -274,6 +295,7 @@ impl Ledger {
 
     /// The transfer of a process has failed, if it had one.
     pub(crate) fn on_failure(&mut self, id: u64) {
+        self.departed.remove(&id);
         if let Some(node) = self.destination(id) {
             self.remove(id);
             self.on_refusal(id, node);

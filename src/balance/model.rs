@@ -60,7 +60,8 @@ pub struct Site {
     pub blocked: bool,
     /// What its processor offers, if that is known.
     pub cpu: Option<Cpu>,
-    /// With more processes than these, some would be frozen.
+    /// With more load than this, some processes would be frozen. The marks count processes, so it
+    /// includes what their further threads add to `running`.
     pub most: f64,
     /// The cluster that it is of: 0 is this node's, others have any number.
     pub cluster: u16,
@@ -138,7 +139,7 @@ impl Site {
 
     /// One more process that computes so much of its time has none frozen.
     pub fn below_mark(&self, demand: f64) -> bool {
-        self.running + demand.min(self.cpus) <= self.most
+        self.running + demand.min(1.0) <= self.most
     }
 }
 

@@ -68,7 +68,9 @@ impl Promises {
     pub fn upon(&self, here: &Site) -> Site {
         let mut place = *here;
         for promise in &self.0 {
-            place.running += (f64::from(promise.ask.demand) / 1000.0).min(here.cpus);
+            let cpus = (f64::from(promise.ask.demand) / 1000.0).min(here.cpus);
+            place.running += cpus;
+            place.most += (cpus - 1.0).max(0.0);
             place.mem_free -= f64::from(promise.ask.memory);
         }
         place
@@ -212,5 +214,21 @@ mod tests {
         assert!(promises.asked(A, &ask(1, 1, 0), &marked, 0).yes);
         let answer = promises.asked(A, &ask(2, 1, 0), &marked, 0);
         assert!(!answer.yes && !answer.shut);
+    }
+
+    #[test]
+    fn the_mark_counts_processes_and_not_their_threads() {
+        let granted = |most| {
+            let (mut promises, marked) = (Promises::default(), Site { most, ..here() });
+            [1, 2, 3].map(|id| {
+                let threaded = Ask {
+                    demand: 2000,
+                    ..ask(id, 1, 0)
+                };
+                promises.asked(A, &threaded, &marked, 0).yes
+            })
+        };
+        assert_eq!(granted(1.7), [true, false, false]);
+        assert_eq!(granted(2.0), [true, true, false]);
     }
 }

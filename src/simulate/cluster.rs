@@ -380,7 +380,39 @@ fn index(node: Ipv4Addr) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::simulate::workload::{NodeSpec, Restart, Task};
+    use crate::simulate::workload::{NodeSpec, Outage, Restart, Task};
+
+    #[test]
+    fn the_program_of_a_lost_node_starts_again_on_an_idle_server() {
+        let node = |speed| NodeSpec {
+            speed,
+            cpus: 1,
+            memory_mb: 16_000.0,
+        };
+        let workload = Workload {
+            name: "loss".into(),
+            nodes: [1.0, 4.0, 2.0].map(node).into(),
+            jobs: vec![Task {
+                arrival: 0.0,
+                home: 0,
+                work: 100.0,
+                memory_mb: 10.0,
+                calls: 0.0,
+                command: false,
+            }],
+            outages: vec![Outage {
+                node: 1,
+                from: 5.0,
+                to: 500.0,
+            }],
+            restarts: Vec::new(),
+        };
+        let mut cluster = Cluster::new(&workload, Policy::Balanced, 3);
+        while cluster.restarts == 0 && cluster.step() {}
+        assert_eq!([0, 1, 2].map(|at| cluster.nodes[at].coming), [0, 0, 1]);
+        cluster.run();
+        assert_eq!((cluster.restarts, cluster.moves), (1, 0));
+    }
 
     #[test]
     fn a_daemon_that_begins_anew_draws_no_herd() {

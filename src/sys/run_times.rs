@@ -13,6 +13,9 @@ const MAX_THREADS: usize = 64;
 const MAX_WAITING_THREADS: usize = 256;
 /// Threads that have run for less since they were last read are not read again.
 const MIN_PROGRESS_NS: u64 = 10_000_000;
+/// A thread that runs for less between two sleeps may be contending for a lock. Python's
+/// interpreter passes its lock on every 5 ms.
+const MIN_BURST_NS: u64 = 10_000_000;
 /// A process is threaded if no thread has used this percentage of its CPU time.
 const MAX_SHARE: u64 = 70;
 
@@ -53,9 +56,54 @@ impl RunTimes {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Activity {
     pub ran: Duration,
-    /// For a CPU: all of them together, and the one that has waited longest.
+    /// For a CPU: the sum over the threads that rarely sleep, and the longest wait of the others.
+    /// Threads that take a lock in turn wait together for much more than they could use.
     pub waited: Duration,
+    /// That of any thread.
     pub longest_wait: Duration,
+}
+
+impl Activity {
+    /// Takes the wait of each thread, and whether it rarely sleeps.
+    fn new(ran: Duration, waits: &[(Duration, bool)]) -> Activity {
+        let of = |is_steady| {
+            waits
+                .iter()
+                .filter(move |it| it.1 == is_steady)
+                .map(|it| it.0)
+        };
+        Activity {
+            ran,
+            waited: of(true).sum::<Duration>() + of(false).max().unwrap_or_default(),
+            longest_wait: waits.iter().map(|it| it.0).max().unwrap_or_default(),
+        }
+    }
+}
+
+/// The counters of one thread.
+#[derive(Clone, Copy, Default)]
+struct Thread {
+    wait_ns: u64,
+    /// These two are as of the last interval in which it waited.
+    cpu_ns: u64,
+    sleeps: u64,
+}
+
+impl Thread {
+    /// Takes newer counters, and returns whether it has rarely slept since the last ones.
+    fn rarely_sleeps(&mut self, cpu_ns: u64, sleeps: u64) -> bool {
+        let ran_ns = cpu_ns.saturating_sub(std::mem::replace(&mut self.cpu_ns, cpu_ns));
+        let slept = sleeps.saturating_sub(std::mem::replace(&mut self.sleeps, sleeps));
+        ran_ns / MIN_BURST_NS >= slept
+    }
+}
+
+/// How often a thread has given up its CPU in order to sleep.
+fn count_sleeps(tid: i32) -> Option<u64> {
+    let status = std::fs::read(format!("/proc/{tid}/status")).ok()?;
+    let mut lines = status.split(|it| *it == b'\n');
+    let value = lines.find_map(|it| it.strip_prefix(b"voluntary_ctxt_switches:"))?;
+    str::from_utf8(value).ok()?.trim().parse().ok()
 }
 
 /// Follows the threads of a process other than the first, which `/proc/PID/schedstat` omits.
@@ -64,7 +112,7 @@ pub(crate) struct OtherThreads {
     /// Their CPU time at the last measurement, and when they were last read.
     ran_ns: Option<u64>,
     read_at_ns: u64,
-    waited_ns: HashMap<i32, u64>,
+    threads: HashMap<i32, Thread>,
 }
 
 impl OtherThreads {
@@ -72,24 +120,54 @@ impl OtherThreads {
     /// measures nothing. Threads that sleep cost no syscall.
     pub(crate) fn measure(&mut self, pid: i32, ran_ns: u64, interval: Duration) -> Activity {
         let before = self.ran_ns.replace(ran_ns);
-        let mut activity = Activity {
-            ran: Duration::from_nanos(ran_ns.saturating_sub(before.unwrap_or(ran_ns))),
-            ..Activity::default()
-        };
+        let ran = Duration::from_nanos(ran_ns.saturating_sub(before.unwrap_or(ran_ns)));
         if ran_ns < self.read_at_ns + MIN_PROGRESS_NS {
-            return activity;
+            return Activity::new(ran, &[]);
         }
         self.read_at_ns = ran_ns;
-        let known = std::mem::take(&mut self.waited_ns);
+        let (known, mut waits) = (std::mem::take(&mut self.threads), Vec::new());
         let threads = procfs::threads(pid).unwrap_or_default().into_iter();
         for tid in threads.filter(|it| *it != pid).take(MAX_WAITING_THREADS) {
-            let total = RunTimes::of_thread(tid).wait_ns;
-            self.waited_ns.insert(tid, total);
-            let earlier = before.map_or(total, |_| known.get(&tid).copied().unwrap_or(0));
-            let waited = Duration::from_nanos(total.saturating_sub(earlier)).min(interval);
-            activity.waited += waited;
-            activity.longest_wait = activity.longest_wait.max(waited);
+            let times = RunTimes::of_thread(tid);
+            let mut thread = known.get(&tid).copied().unwrap_or_default();
+            let earlier = std::mem::replace(&mut thread.wait_ns, times.wait_ns);
+            if times.wait_ns > earlier {
+                let is_steady =
+                    count_sleeps(tid).is_some_and(|it| thread.rarely_sleeps(times.cpu_ns, it));
+                let waited = Duration::from_nanos(times.wait_ns - earlier).min(interval);
+                waits.extend(before.map(|_| (waited, is_steady)));
+            }
+            self.threads.insert(tid, thread);
         }
-        activity
+        Activity::new(ran, &waits)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_waits_of_threads_that_rarely_sleep_add_up() {
+        // Each has run for 60 ms, and waited for 500 ms.
+        let waited_ms = |sleeps: &[u64]| {
+            let wait = |it: &u64| {
+                let is_steady = Thread::default().rarely_sleeps(60_000_000, *it);
+                (Duration::from_millis(500), is_steady)
+            };
+            let waits = Vec::from_iter(sleeps.iter().map(wait));
+            Activity::new(Duration::ZERO, &waits).waited.as_millis()
+        };
+        assert_eq!(waited_ms(&[80; 16]), 500);
+        assert_eq!(waited_ms(&[0, 0, 1, 2]), 2000);
+        assert_eq!(waited_ms(&[0, 0, 80, 80]), 1500);
+    }
+
+    #[test]
+    fn a_thread_is_judged_by_its_latest_sleeps() {
+        let mut thread = Thread::default();
+        assert!(!thread.rarely_sleeps(100_000_000, 1000));
+        assert!(thread.rarely_sleeps(200_000_000, 1001));
+        assert!(count_sleeps(crate::sys::process::pid()).is_some());
     }
 }

@@ -57,6 +57,9 @@ pub(crate) enum Event {
     Refuge(refuge::Request),
     /// From the node's owner, every second: moves the busy guests to these nodes, if all fit. Not answered.
     Pack(Vec<Ipv4Addr>),
+    /// This process, in the sender's pid namespace, has resumed at home, which no `ToMosd::Migrated`
+    /// reports. Not answered.
+    RecoveredAtHome(i32),
 }
 
 /// The path from this node to another.

@@ -131,6 +131,8 @@ impl Chooser {
                 // An older mosd closes the connection.
                 Err(_) => servers(&self.paths).unwrap_or_default(),
             });
+            // A mosd that reads the request later must see that nobody waits for the answer.
+            self.mosd = None;
         }
         choose_at_random(request, self.home, self.fallback.as_mut()?)
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::Balancer;
 use super::migrating::{Round, STAY_FACTOR};
-use crate::balance::estimate::Step;
+use crate::balance::estimate::{Step, has_room};
 use crate::balance::model::{Process, Site};
 use crate::balance::trend::Trend;
 use crate::gossip::Time;
@@ -108,8 +108,10 @@ impl Balancer {
     }
 
     /// The fastest of the nodes with room. One that has refused may be growing too, and comes last.
+    /// If this node is full, those with room only for the present size come after the others.
     fn roomy_node(&self, round: &Round, process: &Process) -> Option<usize> {
         let (here, home) = (round.here.site.node, round.home_of(process));
+        let grown = self.grown(process);
         let rated = round.others.iter().enumerate().filter_map(|(to, target)| {
             let node = target.site.node;
             let go = self.time_on(process, (here, Step::Migrate), target, &home);
@@ -120,7 +122,8 @@ impl Balancer {
                 && self.login.is_none_or(|it| it.node != node)
                 && self.takes(&target.site, process)
                 && is_affordable;
-            is_usable.then(|| ((self.ledger.refusal(process.id, node), go.total_s()), to))
+            let refusal = self.ledger.refusal(process.id, node);
+            is_usable.then(|| ((refusal, !has_room(&target.site, &grown), go.total_s()), to))
         });
         let best = rated.reduce(|a, b| if b.0 < a.0 { b } else { a });
         best.map(|it| it.1)

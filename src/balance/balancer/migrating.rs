@@ -68,8 +68,12 @@ impl Balancer {
             return Vec::new();
         }
         self.growth.observe(processes, self.typical_mb_per_s(), now);
-        let processes = &Vec::from_iter(processes.iter().map(|it| self.grown(it)));
         let (mut growth_mb, mut here) = (self.growth_mb(here), self.expected(here));
+        // A full node cannot wait for a target that has room for the growth too.
+        let processes = &match is_swapping(&here) {
+            true => processes.to_vec(),
+            false => Vec::from_iter(processes.iter().map(|it| self.grown(it))),
+        };
         let view = Vec::from_iter(view.iter().map(|it| self.ledger.expected(it)));
         self.ledger.update(processes, here.node, &view);
         let settling: HashSet<u64> = self.ledger.settling(here.node).collect();

@@ -12,8 +12,11 @@ use crate::gossip::Time;
 
 /// The room that a busy process is given, as a multiple of its peak size.
 const ROOM_TO_GROW: f64 = 1.5;
-/// By how many CPUs the measured load of a full node may exceed its size.
+/// By how much the measured demand of a process may exceed a whole number of CPUs.
 const TOLERANCE: f64 = 0.2;
+/// By how many CPUs the load of a target may exceed its size. From about 0.1, the balancer would
+/// move a process to the emptied node.
+const OVERLOAD: f64 = 0.08;
 /// A node with more load than this is not released, so its sleeping guests must have less.
 const IDLE_LOAD: f64 = 0.05;
 /// A guest must have been here for this many times its pause, and for this many seconds.
@@ -112,9 +115,9 @@ impl Balancer {
         let rated = sites.iter().enumerate().filter_map(|(at, site)| {
             let pause_s = (self.links.costs(site.node, self.costs)).of_moving(process.memory);
             let idle = site.cpus - site.running - process.demand;
-            let fits = idle >= -TOLERANCE
+            let fits = idle >= -OVERLOAD
                 // The balancer would bring it back otherwise.
-                && site.speed * BETTER > here.speed
+                && site.worth_of_each(process.demand, 0.0) * BETTER > here.speed
                 && process.stayed >= MIN_STAY_S.max(STAY_FACTOR * pause_s)
                 && self.may_move(process, here)
                 && self.takes(site, process);
@@ -137,12 +140,19 @@ impl Balancer {
         let wanted: f64 = busy().map(|it| it.cpus_on(here)).sum();
         let room_mb: f64 = busy().map(|it| it.megabytes() - it.process.memory).sum();
         let held = |part: fn(&Hold) -> f64| self.holds.iter().map(part).sum::<f64>();
-        let site = Site {
-            running: here.running.max(wanted) + held(|it| it.cpus),
+        let running = here.running.max(wanted) + held(|it| it.cpus);
+        let mut site = Site {
+            running,
             mem_free: here.mem_free - room_mb - held(|it| it.megabytes),
-            most: here.most.min(here.cpus + TOLERANCE),
+            // What is kept free adds no process.
+            most: here.most + (running - here.running),
             ..*here
         };
+        self.promises.expire(now);
+        let cpus = (f64::from(ask.demand) / 1000.0).min(here.cpus);
+        if self.promises.upon(&site).running + cpus > here.cpus + OVERLOAD {
+            site.most = 0.0;
+        }
         let answer = self.asked(from, ask, &site, now);
         if answer.yes {
             let unmeasured = Hold {

@@ -33,7 +33,7 @@ impl Balancer {
             ..Process::unknown(home)
         };
         let total_mb = |node| Some(servers.iter().find(|it| it.node == node)?.mem_total);
-        let has_room = request.fits_home(home, self.ledger.unreported_mb(home), total_mb);
+        let has_room = request.fits_home(home, self.ledger.unallocated_mb(home), total_mb);
         let best_server = |has_failed| {
             let suits = |it: &&Site| {
                 it.mem_total > 0.0

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::net::Ipv4Addr;
 
 use super::{Account, Claim, Ledger, Need, REPORT_DELAY};
+use crate::balance::balancer::MOVE_WAIT;
 use crate::balance::model::{MEMORY_RESERVE, Process, Site};
 use crate::gossip::Time;
 
@@ -17,6 +18,8 @@ pub(super) struct Worker {
     initial_mb: f64,
     grown_mb: f64,
     has_left: bool,
+    /// Until then, it is taken to be leaving while it cannot be moved.
+    leaves_by: Time,
     /// It uses no CPU, like those that an earlier pool keeps for later.
     pub is_idle: bool,
     /// It was placed at home, and has migrated since.
@@ -54,6 +57,7 @@ impl Ledger {
             initial_mb: process.memory,
             grown_mb: 0.0,
             has_left: false,
+            leaves_by: self.now + MOVE_WAIT,
             is_idle: false,
             is_absent: false,
         };
@@ -163,6 +167,7 @@ impl Ledger {
                 };
                 worker.grown_mb = here.map_or(0.0, |it| it.memory - worker.initial_mb);
                 worker.is_absent = is_reported && *node == home && here.is_none();
+                let may_be_leaving = *node != home && !worker.has_left && now < worker.leaves_by;
                 match here {
                     None if *node == home => worker.is_idle = is_reported,
                     None => {
@@ -172,7 +177,7 @@ impl Ledger {
                             *left -= 1.0;
                         }
                     }
-                    Some(it) if *node != home && !worker.has_left && !it.movable => {
+                    Some(it) if may_be_leaving && !it.movable => {
                         claim.unreported_until = now + REPORT_DELAY;
                     }
                     Some(it) if is_reported && !is_starting => {

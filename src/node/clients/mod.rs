@@ -305,6 +305,8 @@ impl Clients {
                 client.namespace.translate_request(request);
             } else if let Incoming::Extension(Event::Refuge(request)) = &mut request {
                 client.namespace.translate_pid(&mut request.pid);
+            } else if let Incoming::Extension(Event::RecoveredAtHome(pid)) = &mut request {
+                client.namespace.translate_pid(pid);
             }
             return Ok(Some((client.peer, request)));
         }
@@ -394,6 +396,11 @@ impl Clients {
 
     pub fn get(&self, id: ClientId) -> Option<&Client> {
         self.table.get(&id)
+    }
+
+    /// Whether a client has closed its connection. Its last requests may still be unread.
+    pub(crate) fn has_hung_up(&self, id: ClientId) -> bool {
+        (self.get(id)).is_none_or(|it| socket::has_ended(&it.conn.stream).unwrap_or(false))
     }
 
     pub fn uid(&self, id: ClientId) -> Option<u32> {

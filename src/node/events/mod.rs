@@ -111,6 +111,7 @@ impl EventLog {
             | Event::Links
             | Event::Refuge(_)
             | Event::Pack(_)
+            | Event::RecoveredAtHome(_)
             | Event::NextStartNeeds(_) => {}
             Event::BatchStarted { node, command } => {
                 let part = node.map_or(Part::Local, |node| Part::Caller { node });

@@ -89,11 +89,11 @@ impl Scheduler {
                 id: it.pid as u64,
                 frozen: is_waiting(it),
                 freezable: it.freezable,
-                demand: demand(Pid(it.pid)).min(site.cpus),
+                demand: demand(Pid(it.pid)).min(1.0),
             })
             .collect();
         let (unit, time) = (unit(&policy, site), self.time(now));
-        let load = (site.running - self.shed_guests(cx.cluster.config(), site)) * unit;
+        let load = (self.busy_processes(site) - self.shed_guests(cx.cluster.config(), site)) * unit;
         let freezer = &mut self.freezing.freezer;
         for decision in freezer.consider(&rules(&policy), (load, unit), &candidates, time) {
             let (id, to) = match decision {
@@ -106,8 +106,13 @@ impl Scheduler {
         }
     }
 
+    /// The load of this node as the thresholds count it, with at most one CPU for each process.
+    fn busy_processes(&self, site: &Site) -> f64 {
+        (site.running - self.workload.profiles().extra_load()).max(0.0)
+    }
+
     /// Evicts guests before local processes are frozen: lowest priority first, then latest arrival.
-    /// Returns the CPU demand removed.
+    /// Returns the number of busy processes removed.
     fn shed_guests(&mut self, config: &Config, site: &Site) -> f64 {
         let mut guests: Vec<_> = self.processes.values().copied().collect();
         guests.retain(|(_, it)| it.home != config.address);
@@ -116,7 +121,7 @@ impl Scheduler {
         while site.running - removed > site.most
             && let Some((host, guest)) = guests.pop()
         {
-            removed += guest.load_on(site);
+            removed += guest.demand.min(1.0);
             self.send(Message::new(host, FromMosd::Evacuate));
         }
         removed
@@ -145,7 +150,7 @@ impl Scheduler {
     ) -> Option<Message> {
         let policy = cx.cluster.config().freeze.policy?;
         let site = self.own_site(cx);
-        let load = site.running * unit(&policy, &site);
+        let load = self.busy_processes(&site) * unit(&policy, &site);
         let reached = |limit: Option<f64>| limit.is_some_and(|limit| load >= limit);
         let is_foreign = cx.cluster.config().member(from) != Some(Member::Own);
         (is_foreign && (reached(policy.home) || reached(policy.cluster))).then(|| {

@@ -54,7 +54,7 @@ impl Scheduler {
         if !self.has_recovered() {
             flags |= Load::UNKNOWN | Load::FULL;
         }
-        if self.freezing.has_waiting() || site.running + 1.0 > freeze::threshold(config, &site) {
+        if self.freezing.has_waiting() || site.running + 1.0 > self.most_load(config, &site) {
             flags |= Load::FULL;
         }
         if self.is_spare() {
@@ -62,7 +62,7 @@ impl Scheduler {
         }
         let saturate = |count| u16::try_from(count).unwrap_or(u16::MAX);
         Load {
-            yielding: (self.preemptible(config, Origin::Own) * 100.0) as u16,
+            yielding: (self.preemptible(config, Origin::Own, self.meter.cpus()) * 100.0) as u16,
             guests: saturate(cx.policy.guests(cx.into()).len()),
             frozen: saturate(self.freezing.count()),
             flags,
@@ -70,9 +70,14 @@ impl Scheduler {
         }
     }
 
+    /// The load above which freezing begins. The threshold counts processes, and not their threads.
+    fn most_load(&self, config: &Config, site: &Site) -> f64 {
+        freeze::threshold(config, site) + self.workload.profiles().extra_load()
+    }
+
     pub(super) fn own_site(&self, cx: Context) -> Site {
         let mut site = Site::new(cx.cluster.address(), &self.load(cx));
-        site.most = freeze::threshold(cx.cluster.config(), &site);
+        site.most = self.most_load(cx.cluster.config(), &site);
         self.login.adjust(&mut site);
         site
     }
@@ -80,19 +85,22 @@ impl Scheduler {
     /// This node as processes from `home` would find it, after guests of lower priority have left.
     pub(super) fn own_site_for(&self, cx: Context, home: Ipv4Addr) -> Site {
         let (mut site, config) = (self.own_site(cx), cx.cluster.config());
-        site.running = (site.running - self.preemptible(config, Origin::of(config, home))).max(0.0);
+        let [threads, processes] = [self.meter.cpus(), 1.0]
+            .map(|it| self.preemptible(config, Origin::of(config, home), it));
+        site.running = (site.running - threads).max(0.0);
+        site.most -= threads - processes;
         site.blocked = cx.policy.refusal(cx.into(), home).is_some() || !probe::missing().is_empty();
         site
     }
 
-    /// The CPU demand of the guests that processes of `origin` would evict.
-    fn preemptible(&self, config: &Config, origin: Origin) -> f64 {
+    /// The CPU demand of the guests that processes of `origin` would evict, up to `cpus` for each.
+    fn preemptible(&self, config: &Config, origin: Origin, cpus: f64) -> f64 {
         let processes = self.processes.values().map(|(_, process)| process);
         processes
             .filter(|it| {
                 it.cluster != 0 && Origin::of(config, it.home).priority() > origin.priority()
             })
-            .map(|it| it.demand.min(self.meter.cpus()))
+            .map(|it| it.demand.min(cpus))
             .sum()
     }
 

@@ -240,6 +240,9 @@ impl Scheduler {
     }
 
     fn begin_round(&mut self, cx: Context, now: Instant) {
+        if !self.has_recovered() {
+            self.recover_pool_sizes(cx.clients, now);
+        }
         let needed = self.auto_migrate || self.meter.managed_only() || self.freezing.is_active(cx);
         if needed && self.workload.round_deadline().is_none() {
             let may_leave = self.auto_migrate && cx.cluster.modes().may_migrate().0;
@@ -350,11 +353,9 @@ impl Scheduler {
             false => CANDIDATES,
         };
         let mut candidates = self.candidates(cx.cluster, limit, now);
-        let (local_may, guests_may) = cx.cluster.modes().may_migrate();
         let mut processes: Vec<Process> = self.processes.values().map(|(_, it)| *it).collect();
         for process in &mut processes {
-            let is_local = process.home == cx.cluster.address();
-            process.movable &= if is_local { local_may } else { guests_may };
+            process.movable &= may_migrate(cx.cluster, process);
         }
         let time = self.time(now);
         self.probes.collect_test(now, &mut self.balancer.links);
@@ -476,5 +477,14 @@ impl Scheduler {
             self.balancer.stayed(pid.arg(), why.retry, time);
         }
         self.freezing.on_result(id, outcome, time);
+    }
+}
+
+/// Whether this node's modes allow the automatic migration of a process.
+fn may_migrate(cluster: &Cluster, process: &Process) -> bool {
+    let (local_may, guests_may) = cluster.modes().may_migrate();
+    match process.home == cluster.address() {
+        true => local_may,
+        false => guests_may,
     }
 }

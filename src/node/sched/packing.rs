@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use super::{Action, Context, PeerNote, Scheduler};
+use super::{Action, Context, PeerNote, Scheduler, may_migrate};
 use crate::balance::{Ask, Bargain, Process, Site, Tenant};
 use crate::node::cluster::Cluster;
 use crate::sys::ids::Pid;
@@ -68,7 +68,10 @@ impl Scheduler {
         else {
             return;
         };
-        let tenants = self.tenants();
+        let mut tenants = self.tenants();
+        for tenant in &mut tenants {
+            tenant.process.movable &= may_migrate(cx.cluster, &tenant.process);
+        }
         if tenants
             .iter()
             .all(|it| it.process.demand < Tenant::MIN_DEMAND)

@@ -115,6 +115,14 @@ impl Profiles {
         live.map(|(_, profile)| profile.load()).sum()
     }
 
+    /// The part of [`Profiles::running`] that is beyond one CPU for each process.
+    pub fn extra_load(&self) -> f64 {
+        let threaded = self.all.iter().filter(|(pid, it)| {
+            it.extra_load > 0.0 && it.demand > NEGLIGIBLE_DEMAND && process::exists(pid.0)
+        });
+        threaded.map(|(_, profile)| profile.extra_load).sum()
+    }
+
     /// The CPUs that threads want, and that [`Profiles::running`] omits.
     pub fn uncounted(&self) -> f64 {
         let omitted = |it: &Profile| (it.demand - it.load()).max(0.0);
@@ -369,6 +377,15 @@ mod tests {
         // The kernel counts a wait when it ends.
         assert_eq!(cpus([500, 1500], [0, 0]), 1.0);
         assert_eq!(cpus([1000, 0], [100, 100]), 1.0);
+    }
+
+    #[test]
+    fn the_load_without_further_threads_counts_processes() {
+        let (mut profiles, pid) = (Profiles::default(), Pid(process::pid()));
+        profiles.all.insert(pid, profile(Instant::now()));
+        profiles.mark_busy(pid);
+        profiles.set_load(pid, 3.0);
+        assert_eq!((profiles.running(), profiles.extra_load()), (3.0, 2.0));
     }
 
     #[test]

@@ -37,6 +37,20 @@ impl Scheduler {
         })
     }
 
+    /// Undoes [`Scheduler::refuge`], whose result has not reached the client.
+    pub(crate) fn withdraw_claim(&mut self, pid: Pid) {
+        self.balancer.ledger.remove(pid.arg());
+    }
+
+    pub(crate) fn on_recovered_at_home(&mut self, cluster: &Cluster, pid: Pid) {
+        let time = self.time(Instant::now());
+        let ledger = &mut self.balancer.ledger;
+        if ledger.destination(pid.arg()) == Some(cluster.address()) {
+            ledger.advance(time);
+            ledger.on_arrival(pid.arg());
+        }
+    }
+
     /// Takes a warden's report of any migration.
     pub(crate) fn on_migrated(&mut self, cluster: &Cluster, migration: &Migration) {
         let (id, time) = (Pid(migration.pid).arg(), self.time(Instant::now()));

@@ -21,6 +21,7 @@ use crate::sys::socket::Peer;
 use crate::wire::control::{FromMosd, ToMosd};
 use crate::wire::events::{Change, Event};
 use crate::wire::extension::Incoming;
+use crate::wire::refuge::Request;
 
 impl Server {
     pub(super) fn accept_clients(&mut self) {
@@ -70,9 +71,9 @@ impl Server {
                 Incoming::Extension(Event::Links) => {
                     self.send_verbatim(client, &self.sched.links().measured())
                 }
-                Incoming::Extension(Event::Refuge(request)) => {
-                    let node = self.sched.refuge(&self.cluster, request);
-                    self.send_verbatim(client, &node);
+                Incoming::Extension(Event::Refuge(request)) => self.refuge(client, request),
+                Incoming::Extension(Event::RecoveredAtHome(pid)) => {
+                    self.sched.on_recovered_at_home(&self.cluster, Pid(pid));
                 }
                 Incoming::Extension(event) => {
                     if let Event::Process {
@@ -88,6 +89,21 @@ impl Server {
             }
         }
         Ok(())
+    }
+
+    /// A client that has timed out does not use the answer, so nothing may stay claimed for it.
+    fn refuge(&mut self, client: ClientId, request: Request) {
+        if self.clients.has_hung_up(client) {
+            return;
+        }
+        let pid = Pid(request.pid);
+        let node = self.sched.refuge(&self.cluster, request);
+        // It may close as soon as it has the answer, so this cannot be asked afterwards.
+        let is_awaited = !self.clients.has_hung_up(client);
+        self.send_verbatim(client, &node);
+        if node.is_some() && !(is_awaited && self.clients.get(client).is_some()) {
+            self.sched.withdraw_claim(pid);
+        }
     }
 
     fn send_verbatim(&mut self, client: ClientId, body: &impl Serialize) {

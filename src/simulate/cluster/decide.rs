@@ -8,6 +8,7 @@ use crate::balance::{Asking, Balancer, Choice, Granted, Process, Site, Subject};
 use crate::gossip::{Gossip, Load, Message, UNIT};
 use crate::simulate::gossip::address;
 use crate::simulate::workload::Task;
+use crate::wire::refuge::{Home, Nodes, Request};
 
 impl Cluster<'_> {
     pub(super) fn arrive(&mut self, job: usize) {
@@ -134,13 +135,19 @@ impl Cluster<'_> {
 
     pub(super) fn land(&mut self, job: usize, at: usize) {
         self.nodes[at].coming -= 1;
+        let (now, is_up) = (self.milliseconds(), self.nodes[at].up);
+        let ledger = &mut self.nodes[self.workload.jobs[job].home].balancer.ledger;
+        if is_up && ledger.destination(job as u64).is_some() {
+            ledger.advance(now);
+            ledger.on_arrival(job as u64);
+        }
         self.begin(job, at);
     }
 
     fn begin(&mut self, job: usize, at: usize) {
         if !self.nodes[at].up {
-            // It fell with the node: started again, at home.
-            return self.restart(job);
+            // It fell with the node: started again.
+            return self.restart(job, at);
         }
         let mut running = Running {
             job,
@@ -158,12 +165,37 @@ impl Cluster<'_> {
         self.change(at, |list| list.push(running));
     }
 
-    fn restart(&mut self, job: usize) {
+    fn restart(&mut self, job: usize, lost: usize) {
         self.restarts += 1;
         self.left[job] = self.workload.jobs[job].work;
         let home = self.workload.jobs[job].home;
-        self.nodes[home].coming += 1;
-        self.at(self.now + 1.0, Event::Landed(job, home));
+        let to = match self.policy == Policy::Balanced && self.nodes[home].up {
+            true => self.refuge(job, lost).unwrap_or(home),
+            false => home,
+        };
+        self.nodes[to].coming += 1;
+        self.at(self.now + 1.0, Event::Landed(job, to));
+    }
+
+    /// The node that the home of a program chooses for it, as for a recovery.
+    fn refuge(&mut self, job: usize, lost: usize) -> Option<usize> {
+        let Task {
+            home, memory_mb, ..
+        } = self.workload.jobs[job];
+        let request = Request {
+            pid: i32::try_from(job).ok()?,
+            megabytes: memory_mb as u32,
+            nodes: Nodes::Except(Vec::new()),
+            failed: vec![address(lost)],
+            home: Some(Home {
+                room_mb: self.place(home).room() as u64,
+                is_preferred: false,
+                exhausted: None,
+            }),
+        };
+        let (servers, now) = (self.view(home, self.nodes.len()), self.milliseconds());
+        let balancer = &mut self.nodes[home].balancer;
+        (balancer.refuge(address(home), &request, &servers, now)).map(index)
     }
 
     pub(super) fn down(&mut self, at: usize) {
@@ -171,7 +203,7 @@ impl Cluster<'_> {
         self.change(at, |running| lost = std::mem::take(running));
         self.nodes[at].up = false;
         for running in lost {
-            self.restart(running.job);
+            self.restart(running.job, at);
         }
     }
 

@@ -93,3 +93,66 @@ fn a_slow_link_holds_a_growing_guest_back_only_if_it_leads_home() {
     };
     assert_eq!([leaves(B), leaves(A)], [true, false]);
 }
+
+#[test]
+fn a_full_node_needs_room_only_for_the_present_size() {
+    let leaves_for = |view: &[Site], known_from| {
+        let mut server = fresh();
+        let mut requests = (0..10).map(|second| {
+            let growing = Process {
+                memory: leak(second),
+                stayed: 60.0,
+                ..process(1, 60.0)
+            };
+            let here = Site {
+                mem_free: if second < 9 { 100.0 } else { 10.0 },
+                ..place(C, 1.0)
+            };
+            let view = if second >= known_from { view } else { &[] };
+            server.consider(&here, &[growing], view, 1000 * second)
+        });
+        let found = requests.find_map(|it| it.first().copied());
+        found.map(|it| (it.to, it.ask.memory))
+    };
+    let tight = Site {
+        mem_free: 180.0,
+        ..place(B, 0.0)
+    };
+    assert_eq!(leaves_for(&[tight], 8), Some((B, 118)));
+    // A slower node is preferred if the growth fits there.
+    assert_eq!(leaves_for(&[tight, place(A, 1.0)], 9), Some((A, 118)));
+}
+
+#[test]
+fn a_process_that_has_left_for_room_is_not_taken_back_at_once() {
+    let takes_back = |has_left: bool, later: Time| {
+        let (mut origin, slower) = (fresh(), place(B, 1.0));
+        let (used, asked) = grow(&mut origin, 2, leak, &[slower]).unwrap();
+        let now = 400_000;
+        let answer = fresh().asked(C, &asked[0].ask, &slower, now);
+        let Subject::Move(id) = origin.answered(B, &answer, now).unwrap().what else {
+            panic!("nothing starts")
+        };
+        let other = Process {
+            memory: used / 2.0,
+            ..process(1 - id, 60.0)
+        };
+        if !has_left {
+            origin.stayed(id, Retry::Soon, now);
+        }
+        // The other process has stopped growing.
+        let here = Site {
+            mem_free: 60.0 + used / 2.0,
+            ..wide(C, 4.0, 1.0)
+        };
+        origin.growth = growing::Growth::default();
+        origin.consider(&here, &[other], &[], now + later);
+        let ask = Ask {
+            memory: (used / 2.0) as u32,
+            ..asked[0].ask
+        };
+        origin.asked(B, &ask, &here, now + later).yes
+    };
+    assert!(!takes_back(true, 5000) && !takes_back(true, 59_000));
+    assert!(takes_back(true, 60_000) && takes_back(false, 5000));
+}

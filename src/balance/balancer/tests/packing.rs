@@ -71,3 +71,40 @@ fn packed_tasks_are_not_spread_again() {
     let tasks = [1, 2, 3].map(|id| task(id, 1.0, 10.0).process);
     assert_eq!(moves(&wide(B, 3.0, 3.0), &tasks, &[wide(C, 3.0, 0.0)]), []);
 }
+
+#[test]
+fn the_fullest_target_that_is_accepted_keeps_its_tasks() {
+    let tasks = [task(1, 1.0, 10.0)];
+    for (cpus, speed, least) in [(1.0, 1.0, 0.05), (4.0, 1.0, 0.05), (4.0, 0.95, 0.0)] {
+        let target = |running| Site {
+            speed,
+            ..wide(B, cpus, running)
+        };
+        let mut overloads = (0..50).rev().map(|it| f64::from(it) / 100.0);
+        let most = overloads.find(|it| packed(&tasks, target(cpus - 1.0 + it)) == 1);
+        let most = most.unwrap();
+        assert!(most >= least, "{most}");
+        let emptied = [wide(C, 4.0, 0.0)];
+        assert_eq!(
+            moves(&target(cpus + most), &[tasks[0].process], &emptied),
+            []
+        );
+    }
+}
+
+#[test]
+fn a_target_counts_threads_for_its_cpus_and_processes_for_its_mark() {
+    let mut source = Balancer::new(Costs::default());
+    let tasks = [task(1, 3.0, 10.0)];
+    let it = source.pack(&wide(C, 4.0, 3.0), &tasks, &[wide(B, 4.0, 0.0)], 0)[0];
+    let grants = |running, most| {
+        let site = Site {
+            most,
+            ..wide(B, 4.0, running)
+        };
+        let mut target = Balancer::new(Costs::default());
+        (target.asked_to_pack(C, (&it.asking.ask, 0), (&site, &[]), 0)).yes
+    };
+    assert!(grants(1.05, 2.5));
+    assert!(!grants(1.15, 2.5) && !grants(1.05, 2.0));
+}

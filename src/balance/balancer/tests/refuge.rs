@@ -123,3 +123,47 @@ fn an_evacuation_remembers_its_earlier_choices() {
     });
     assert_eq!(nodes, [Some(B), None]);
 }
+
+#[test]
+fn a_claim_at_home_no_longer_adds_to_the_measured_memory_after_the_arrival() {
+    let request = |pid| Request {
+        home: Some(Home {
+            room_mb: 600,
+            is_preferred: true,
+            exhausted: None,
+        }),
+        ..Request::new(Pid(pid), 500)
+    };
+    let mut mosd = Balancer::new(Costs::default());
+    assert_eq!(mosd.refuge(A, &request(1), &[], 0), Some(A));
+    assert_eq!(mosd.refuge(A, &request(2), &[], 1000), None);
+    mosd.ledger.on_arrival(1);
+    assert_eq!(mosd.refuge(A, &request(2), &[], 1000), Some(A));
+}
+
+#[test]
+fn a_withdrawn_claim_frees_its_memory_at_once() {
+    let (mosd, server) = (&mut Balancer::new(Costs::default()), place(B, 0.0));
+    assert!(gets_server(mosd, Claimant::Thaw, 1, server, 0));
+    mosd.ledger.remove(1);
+    assert!(gets_server(mosd, Claimant::Thaw, 2, server, 1));
+}
+
+#[test]
+fn a_worker_that_cannot_leave_gives_up_its_claim() {
+    let (mosd, server) = (&mut Balancer::new(Costs::default()), place(B, 0.0));
+    let worker = Process {
+        needs: 500.0,
+        movable: false,
+        ..process(1, 0.0)
+    };
+    mosd.add_worker(&worker, B, 0);
+    let mut workers_after = |seconds: std::ops::Range<Time>| {
+        for second in seconds {
+            mosd.consider(&place(A, 1.0), &[worker], &[server], 1000 * second);
+        }
+        [A, B].map(|node| mosd.ledger.census(node).present)
+    };
+    assert_eq!(workers_after(0..60), [0.0, 1.0]);
+    assert_eq!(workers_after(60..70), [1.0, 0.0]);
+}

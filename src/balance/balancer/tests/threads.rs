@@ -83,3 +83,13 @@ fn only_guests_with_several_busy_threads_cause_queries() {
     let asked = [asks(1.0, 0), asks(2.0, 0), asks(2.0, 1000), asks(2.0, 3000)];
     assert_eq!(asked, [false, true, false, true]);
 }
+
+#[test]
+fn threads_do_not_keep_a_tool_from_a_node_with_a_freezing_mark() {
+    let marked = Site {
+        most: 1.7,
+        ..wide(B, 4.0, 0.0)
+    };
+    let tools = [tool(1, 4.0), tool(2, 4.0)];
+    assert_eq!(moves(&wide(A, 4.0, 8.0), &tools, &[marked]).len(), 1);
+}

@@ -162,6 +162,9 @@ impl Warden {
     pub(super) fn on_recovered(&mut self, pid: Pid, node: Ipv4Addr) {
         if let Some(loss) = self.recoveries.finish(pid) {
             self.report_recovery(pid, loss.node, node);
+            if node == self.home() {
+                Event::RecoveredAtHome(pid.0).report();
+            }
         }
         if !self.followers.on_recovered(&self.tree, pid) {
             let why =
