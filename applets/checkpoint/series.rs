@@ -10,7 +10,7 @@ use std::time::SystemTime;
 use crate::applets::common::named;
 use crate::home::checkpoint::restart::examine::{self, Verified};
 use crate::home::saved::series::Series;
-use crate::home::saved::{Checkpoint, is_damaged, with_path};
+use crate::home::saved::{Age, Checkpoint, is_damaged, with_path};
 use crate::sys::{nameless, unix};
 use crate::wire::units::bytes;
 
@@ -19,11 +19,13 @@ pub(crate) use crate::home::checkpoint::restart::examine::Mosd;
 /// Less is too little for an interpreter and its libraries.
 const MIN_SPACE: u64 = 16 << 20;
 
-/// The files `NAME.1`, `NAME.2` and so on.
+/// The files `NAME.1`, `NAME.2` and so on. If the name ends with a number, they begin with that one,
+/// so that `job.100` and `job.200` are two series.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SeriesFiles {
     /// Canonical, if it exists.
     directory: PathBuf,
+    /// As given to `-C`, with any number.
     name: String,
 }
 
@@ -33,15 +35,15 @@ pub struct Entry {
     modified: SystemTime,
     inode: u64,
     path: PathBuf,
+    number: u32,
 }
 
 impl SeriesFiles {
     /// `name` is as for `-C`.
     pub fn named(name: &str) -> io::Result<SeriesFiles> {
-        let series = Series::named(name);
-        let (directory, name) = match series.name().rsplit_once('/') {
+        let (directory, name) = match name.rsplit_once('/') {
             Some((directory, name)) => (format!("{directory}/"), name),
-            None => (".".into(), series.name()),
+            None => (".".into(), name),
         };
         Ok(SeriesFiles {
             directory: fs::canonicalize(&directory).or_else(|_| std::path::absolute(&directory))?,
@@ -59,27 +61,67 @@ impl SeriesFiles {
         self.directory.join(format!(".{}.lock", self.name))
     }
 
+    /// Exists if the job has finished.
+    pub fn done_file(&self) -> PathBuf {
+        self.directory.join(format!(".{}.done", self.name))
+    }
+
+    fn first_number(&self) -> u32 {
+        Series::named(&self.name).number(0, 0)
+    }
+
+    /// Whether a checkpoint was saved under this name, in any directory.
+    fn is_own(&self, age: &Age) -> bool {
+        (age.name.as_deref()).and_then(|it| it.rsplit('/').next()) == Some(self.name.as_str())
+    }
+
+    fn has(&self, entry: &Entry) -> bool {
+        let age = File::open(&entry.path).and_then(Checkpoint::age);
+        age.is_ok_and(|it| self.is_own(&it))
+    }
+
+    /// The files that the job may write. Some may belong to a series that begins with another number.
     pub fn list(&self) -> BTreeSet<Entry> {
+        let series = Series::named(&self.name);
         let describe = |entry: fs::DirEntry| {
             let name = entry.file_name().into_string().ok()?;
-            let number = name.strip_prefix(&self.name)?.strip_prefix('.')?;
-            let is_number = !number.is_empty() && number.bytes().all(|it| it.is_ascii_digit());
-            let metadata = is_number.then(|| fs::metadata(entry.path()))?.ok()?;
-            metadata.is_file().then_some(Entry {
+            let digits = name.strip_prefix(series.name())?.strip_prefix('.')?;
+            let is_plain = digits.bytes().all(|it| it.is_ascii_digit());
+            let number: u32 = digits.parse().ok().filter(|_| is_plain)?;
+            let metadata = fs::metadata(entry.path()).ok()?;
+            (metadata.is_file() && number >= self.first_number()).then_some(Entry {
                 modified: metadata.modified().ok()?,
                 inode: metadata.ino(),
                 path: entry.path(),
+                number,
             })
         };
         let entries = fs::read_dir(&self.directory).into_iter().flatten();
         entries.flatten().filter_map(describe).collect()
     }
 
-    /// The checkpoint with which the job has exited, if it is newer than the listing `before`.
-    pub fn final_since(&self, before: &BTreeSet<Entry>) -> Option<PathBuf> {
-        let path = self.list().difference(before).last()?.path.clone();
-        let checkpoint = Checkpoint::open(File::open(&path).ok()?).ok()?;
-        checkpoint.job().has_exited.then_some(path)
+    /// Whether it has a checkpoint, or its first one would replace a file.
+    pub fn is_used(&self) -> bool {
+        (self.list().iter()).any(|it| it.number == self.first_number() || self.has(it))
+    }
+
+    /// The checkpoint after which the job was to exit with `status`, if it is newer than the listing `before`.
+    pub fn final_since(&self, before: &BTreeSet<Entry>, status: u8) -> Option<PathBuf> {
+        let now = self.list();
+        let entry = (now.iter()).rfind(|it| !before.contains(it) && self.has(it))?;
+        let checkpoint = Checkpoint::open(File::open(&entry.path).ok()?).ok()?;
+        let job = checkpoint.job();
+        (job.has_exited && job.exit_status == status).then(|| entry.path.clone())
+    }
+
+    /// Fails if another job has written a file that may have been the newest checkpoint of this one.
+    fn check_others(&self, own: &BTreeSet<(Age, Entry)>, others: &[Entry]) -> io::Result<()> {
+        let last = own.iter().map(|it| it.1.number).max();
+        let next = last.map_or(u32::MAX, |it| it.saturating_add(1));
+        match others.iter().find(|it| it.number <= next) {
+            Some(other) => Err(saved_under_another_name(&other.path)),
+            None => Ok(()),
+        }
     }
 
     /// Selects by the times in the files, since a copy may have any modification time. `on_damage`
@@ -95,21 +137,30 @@ impl SeriesFiles {
             });
             Ok(())
         };
-        let mut ordered = BTreeSet::new();
+        let (mut ordered, mut others) = (BTreeSet::new(), Vec::new());
         for entry in self.list() {
             match File::open(&entry.path).and_then(Checkpoint::age) {
-                Ok(age) => drop(ordered.insert((age, entry))),
+                Ok(age) if self.is_own(&age) => drop(ordered.insert((age, entry))),
+                Ok(_) => others.push(entry),
                 Err(error) => skip(&entry.path, error)?,
             }
         }
+        self.check_others(&ordered, &others)?;
         for (_, Entry { path, .. }) in ordered.into_iter().rev() {
             match Verified::open(&path) {
-                Ok(checkpoint) => return Ok(Restart { path, checkpoint }),
+                Ok(checkpoint) => {
+                    let restart = Restart { path, checkpoint };
+                    // Otherwise the next restart would select this file again, and repeat the work since.
+                    return match restart.series()?.as_ref() == Some(self) {
+                        true => Ok(restart),
+                        false => Err(saved_under_another_name(&restart.path)),
+                    };
+                }
                 Err(error) => skip(&path, error)?,
             }
         }
         Err(io::Error::other(format!(
-            "there is no complete checkpoint {}.NUMBER",
+            "there is no complete checkpoint of {}",
             self.path().display()
         )))
     }
@@ -153,6 +204,13 @@ impl SeriesFiles {
     }
 }
 
+fn saved_under_another_name(path: &Path) -> io::Error {
+    io::Error::other(format!(
+        "{} was saved under another name, which its job keeps; give the name that -C had, or select a file with -R",
+        path.display()
+    ))
+}
+
 /// A checkpoint that is to be restarted.
 pub struct Restart {
     pub path: PathBuf,
@@ -173,6 +231,10 @@ impl Restart {
     pub fn series(&self) -> io::Result<Option<SeriesFiles>> {
         let name = self.checkpoint.series();
         name.as_deref().map(SeriesFiles::named).transpose()
+    }
+
+    pub fn had_piped_input(&self) -> bool {
+        self.checkpoint.had_piped_input()
     }
 
     pub fn is_portable(&self) -> bool {

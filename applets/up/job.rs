@@ -95,7 +95,7 @@ fn run_on_cluster(options: &Options, request: &job_options::Request) -> io::Resu
             let _ = std::thread::Builder::new().spawn_scoped(scope, || drop(node));
         }
     });
-    job.saving.iter().for_each(|it| it.on_exit());
+    job.saving.iter().for_each(|it| it.on_exit(&status));
     status
 }
 
@@ -124,10 +124,10 @@ fn run_on_kept(
     let job = request.prepare(Mosd::Running)?;
     if job.is_restart || job.saving.as_ref().is_some_and(|it| it.saves_on_term) {
         let status = execute(paths, &job, block_signals()?, || {});
-        job.saving.iter().for_each(|it| it.on_exit());
+        job.saving.iter().for_each(|it| it.on_exit(&status));
         return status;
     }
-    (job.saving.iter()).for_each(|it| it.on_start(paths, std::process::id() as i32));
+    job.saving.iter().for_each(|it| it.on_exec(paths));
     let status = mosrun::run(&[&["mosrun".into(), "--workers".into()], &job.words[..]].concat());
     Ok(ExitStatus::from_raw(status << 8))
 }

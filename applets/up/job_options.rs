@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use clap::{Arg, ArgGroup, ArgMatches, parser::ValueSource};
 
-use super::saving::{self, Origin, Saving};
+use super::saving::{self, Claim, Origin, Prepared, Saving};
 use crate::applets::checkpoint::series::Mosd;
 use crate::applets::{checkpoint, mosrun};
 
@@ -65,6 +65,7 @@ pub struct Job {
     pub is_restart: bool,
     pub is_portable: bool,
     pub saving: Option<Arc<Saving>>,
+    _claim: Option<Claim>,
 }
 
 impl Request {
@@ -104,7 +105,11 @@ impl Request {
 
     /// Call on the job's home, before any node is set up or requested.
     pub fn prepare(&self, mosd: Mosd) -> io::Result<Job> {
-        let (restart, saving) = self.checkpoints.prepare(mosd)?;
+        let Prepared {
+            restart,
+            saving,
+            claim,
+        } = self.checkpoints.prepare(mosd)?;
         let mut words = self.words.clone();
         if let Some(restart) = &restart
             && matches!(self.checkpoints.origin, Origin::Newest(_))
@@ -121,6 +126,7 @@ impl Request {
             },
             is_restart: restart.is_some(),
             saving: saving.map(Arc::new),
+            _claim: claim,
             words,
         })
     }

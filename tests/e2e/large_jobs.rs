@@ -60,15 +60,37 @@ fn a_job_that_exceeds_its_home_is_saved_and_restarts_on_a_server() {
         &format!(
             r#"{PRELUDE}{HOLDERS}
             are_remote() {{ counts 4 " 2  *here .*holders"; }}
-            mosrun -C keep $python holders.py 4 >out 2>errors & p=$!
+            mkdir own; FREEZE_DIR=$PWD/own mosrun -C keep $python holders.py 4 >out 2>errors & p=$!
             until_ok has_started 4; grow
             saved $p; until_ok are_remote
             saved $p chkexit; wait $p
-            mosrun -R keep.2 & p=$!
+            rmdir own; mosrun -R keep.2 & p=$!
             # One fits at home.
             until_ok counts 3 " 2  *here .*holders"; touch go; wait $p
             [ ! -s errors ] || fail "$(cat errors)"
             [ "$(cat out)" = "1 1 1 1" ] || fail "$(cat out)"
+            "#
+        ),
+    );
+}
+
+/// The job takes more than three quarters of home's memory.
+#[test]
+fn a_job_that_just_fits_is_saved_unfrozen_and_restarts_without_a_server() {
+    placing(
+        &["-n", "2", "--no-balance", "--memory", "200,8000"],
+        &format!(
+            r#"{PRELUDE}{HOLDERS}
+            mosrun -C keep $python holders.py 2 >out 2>errors & p=$!
+            until_ok has_started 2; grow
+            saved $p chkexit & saver=$!
+            while kill -0 $p 2>/dev/null; do counts 0 frozen || fail "it freezes a worker"; done
+            wait $saver || fail "the save"; wait $p
+            mos at 2 mosctl block >/dev/null
+            mosrun -R keep.1 & p=$!
+            are_running() {{ counts 3 holders && counts 0 frozen; }}
+            until_ok are_running; touch go; wait $p
+            [ "$(cat out)" = "1 1" ] || fail "$(cat out)"
             "#
         ),
     );

@@ -19,13 +19,15 @@ fn the_newest_complete_checkpoint_is_continued() {
         for n in 1 2; do touch step$n; until_ok grep $n out; saved $p; done
         mos up --continue run 2>said && fail "it runs twice"; has "still running, as process $p" said
         mos up --save run >said || fail "it is not saved"; has "saved in $PWD/run.1;" said
+        [ ! -e .run.lock ] || fail "the lock file is left"
         wait $p; [ $? = 75 ] || fail "its status"
         # The order does not depend on modification times.
         touch run.2 step3; echo half >run.3.part-1
         mos up --continue run 2>said || fail "$(cat said)"; has "from $PWD/run.1$" said
         grep warning said | grep -v "in memory" && fail "it warns"
         [ "$(xargs <out)" = "1 2 3" ] || fail "$(cat out)"
-        chmod u+w run.1; truncate -s -1 run.1
+        mos up --continue run 2>said && fail "it finishes twice"; has "has finished" said
+        rm .run.done; chmod u+w run.1; truncate -s -1 run.1
         mos up --continue run --truncate 2>said || fail "$(cat said)"
         has "run.1 is damaged" said; has "from $PWD/run.2$" said
         [ "$(xargs <out)" = "1 2 3" ] || fail "$(cat out)"
@@ -48,6 +50,102 @@ fn a_job_continues_if_it_cannot_be_saved() {
         grep "after the checkpoint" errors && fail "the messages of mos count as output"
         "#
     ));
+}
+
+/// A directory with the name of an earlier checkpoint cannot be removed, which is the last step of a save.
+#[test]
+fn a_save_that_fails_after_naming_its_file_is_a_failure() {
+    script(&format!(
+        r#"{STEPS}
+        mkdir run.1.earlier-1
+        mos up -C run --save-on-term -- -L sh steps.sh >>out 2>errors & p=$!
+        touch step1; until_ok grep 1 out
+        timeout 20 mos up --save run 2>said; has "was not saved" said; [ -e run.1 ] || fail "no file"
+        kill $p; until_ok grep "was not saved, and continues" errors
+        touch step2 step3; wait $p || fail "its status"
+        grep "to continue it" errors && fail "it counts as saved"
+        mos up --continue run 2>said && fail "it finishes twice"; has "has finished" said
+        rm step3; mos up -R run.1 2>said & p=$!
+        until_ok test ! -e .run.done; touch step3; wait $p || fail "$(cat said)"
+        [ -e .run.done ] || fail "its end is not recorded"
+        mos up -C run -- false 2>said; [ ! -e .run.done ] || fail "a new command counts as finished"
+        "#
+    ));
+}
+
+#[test]
+fn a_job_with_unread_input_is_not_stopped() {
+    script(&format!(
+        r#"{STEPS}
+        echo 'echo 0; until [ -e read ]; do sleep 0.05; done; cat; . ./steps.sh' >tree.sh
+        cat >alone.py <<'END'
+import os, time
+def wait(name):
+    while not os.path.exists(name): time.sleep(0.05)
+print(0, flush=True); wait("read"); print(input(), flush=True); wait("step3"); print(1, 2, 3)
+END
+        for job in "sh tree.sh" "$python alone.py"; do
+            rm -f read step? run.* out
+            echo data | mos up -C run -- -L $job >>out 2>errors & p=$!
+            until_ok grep 0 out; has "standard input is a pipe" errors
+            mos up --save run 2>said && fail "its input is lost"; has "5 bytes of its input" said
+            touch read; until_ok grep data out
+            mos up --save run >said 2>&1 || fail "$(cat said)"; wait $p
+            touch step1 step2 step3; mos up --continue run 2>said || fail "$(cat said)"
+            has "standard input was a pipe" said
+            [ "$(xargs <out)" = "0 data 1 2 3" ] || fail "$(cat out)"
+        done
+        "#
+    ));
+}
+
+#[test]
+fn names_that_end_with_a_number_are_distinct() {
+    script(&format!(
+        r#"{STEPS}
+        touch step1
+        mos up -C v1.100 -- -L sh steps.sh >>low 2>errors & low=$!; until_ok grep 1 low; saved $low
+        mos up -C v1.200 -- -L sh steps.sh >>high 2>>errors & high=$!; until_ok grep 1 high
+        grep -e "in use" -e replaces errors && fail "they share a name"
+        mos up --save v1 2>said && fail "it stops another job"
+        mos up --save v1.200 >said || fail "it is not saved"; has "continue $PWD/v1.200$" said
+        wait $high; kill $low || fail "it stops the other job"; wait $low
+        touch step2 step3
+        mos up --continue v1 2>errors && fail "it selects any job"; has "another name" errors
+        cp v1.200 v1.101
+        mos up --continue v1.100 2>errors && fail "it ignores a replaced file"; has "another name" errors
+        rm -f v1.101; mos up --continue v1.100 2>errors || fail "$(cat errors)"
+        [ "$(xargs <low) $(xargs <high)" = "1 2 3 1" ] || fail "$(cat low high)"
+        $(sed 's/.*run: //' said) 2>errors || fail "$(cat errors)"
+        [ "$(xargs <high)" = "1 2 3" ] || fail "$(cat high)"
+        "#
+    ));
+}
+
+#[test]
+fn a_checkpoint_without_a_name_is_restarted_once_at_a_time() {
+    script(&format!(
+        r#"{STEPS}
+        mosrun -L sh steps.sh >>out & first=$!
+        touch step1; until_ok grep 1 out; saved $first chkexit; wait $first
+        mos up -R ckpt.$first.1 2>errors & p=$!
+        touch step2; until_ok grep 2 out
+        timeout 20 mos up -R ckpt.$first.1 2>said; has "still running, as process $p" said
+        touch step3; wait $p; [ "$(xargs <out)" = "1 2 3" ] || fail "$(cat out errors)"
+        "#
+    ));
+}
+
+#[test]
+fn a_job_without_a_terminal_learns_that_it_has_outgrown_its_space() {
+    script(
+        r#"
+        needs_namespaces; mkdir small
+        unshare -Urm sh -c "mount -t tmpfs -o size=4k none small &&
+            exec mosrun --workers -L -C small/run $python -c 'import time; time.sleep(100)'" 2>said & p=$!
+        until_ok grep "cannot be saved until there is room" said; kill $p
+        "#,
+    );
 }
 
 #[test]

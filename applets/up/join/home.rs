@@ -90,7 +90,7 @@ pub fn run_job(mut options: Options, request: &job_options::Request) -> io::Resu
         None => job::execute(&home.paths, &job, signals, || {}),
     };
     drop(home);
-    job.saving.iter().for_each(|it| it.on_exit());
+    job.saving.iter().for_each(|it| it.on_exit(&status));
     status
 }
 

@@ -26,6 +26,9 @@ pub struct Holder {
     pub running: Option<Running>,
     /// The command line that continues the job.
     pub continuation: String,
+    /// `mos up` has become the command, which neither locks this file nor removes it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_command: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -44,6 +47,7 @@ impl Holder {
             slurm_job: std::env::var(SLURM_JOB_ID).ok(),
             running: None,
             continuation,
+            is_command: false,
         })
     }
 
@@ -68,7 +72,7 @@ impl fmt::Display for Holder {
 pub enum Error {
     #[error("its job is still running{}", .0.as_ref().map_or(String::new(), |it| format!(", as {it}")))]
     Taken(Option<Box<Holder>>),
-    /// The filesystem has no locks.
+    /// The filesystem has no locks, or the job holds none.
     #[error("its job may still be running, as {0}; if it has ended, remove {path}", path = .1.display())]
     Unknown(Box<Holder>, PathBuf),
     #[error(transparent)]
@@ -94,7 +98,9 @@ impl Claim {
                 (_, Some(other)) if other.owner.is_running() => {
                     return Err(Error::Taken(Some(other)));
                 }
-                (Err(_), Some(other)) if other.host != holder.host => {
+                (locked, Some(other))
+                    if other.host != holder.host && (locked.is_err() || other.is_command) =>
+                {
                     return Err(Error::Unknown(other, path.to_owned()));
                 }
                 _ => {}
@@ -141,6 +147,19 @@ mod tests {
         let holder: Holder = ron::from_str(STORED).unwrap();
         assert_eq!(holder.to_string(), "process 4700 on n3, in Slurm job 71");
         assert_eq!(ron::to_string(&holder).unwrap(), STORED.trim_end());
+    }
+
+    #[test]
+    fn a_job_without_a_lock_keeps_the_name_from_other_machines() {
+        let path = std::env::temp_dir().join(format!("mos-unlocked-{}", std::process::id()));
+        let mut other: Holder = ron::from_str(STORED).unwrap();
+        let here = Holder::default();
+        fs::write(&path, STORED).unwrap();
+        assert!(Claim::take(&path, &here).is_ok());
+        other.is_command = true;
+        fs::write(&path, ron::to_string(&other).unwrap()).unwrap();
+        assert!(matches!(Claim::take(&path, &here), Err(Error::Unknown(..))));
+        assert!(Claim::take(&path, &other).is_ok());
     }
 
     #[test]

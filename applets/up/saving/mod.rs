@@ -1,26 +1,29 @@
 //! Saves the job of `mos up -C` when it has to end, and continues it from a checkpoint.
 
 mod claim;
+mod done;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use clap::{Arg, ArgGroup, value_parser};
+use rustix::fs::FileType;
 
-use self::claim::{Claim, Holder, Running};
+pub(super) use self::claim::Claim;
+use self::claim::{Holder, Running};
 use super::doubts::quoted;
 use super::switch;
 use crate::applets::checkpoint::series::{Entry, Mosd, Restart, SeriesFiles};
 use crate::applets::cluster;
 use crate::config::{Paths, host_name};
+use crate::home::saved::job::UNFINISHED;
 use crate::wire::control::{After, FromMosd, Outcome, Target, ToMosd};
 
-/// The exit status of a job that was saved and stopped: `EX_TEMPFAIL` of sysexits(3).
-const UNFINISHED: u8 = 75;
 /// How long a command may take to become known to mosd.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -85,27 +88,97 @@ fn warn(text: impl std::fmt::Display) {
     eprintln!("mos up: warning: {text}");
 }
 
+/// The result of [`Options::prepare`].
+#[derive(Default)]
+pub struct Prepared {
+    pub restart: Option<Restart>,
+    pub saving: Option<Saving>,
+    /// The lock of a checkpoint whose job has no name.
+    pub claim: Option<Claim>,
+}
+
+fn has_piped_input() -> bool {
+    let kind = rustix::fs::fstat(io::stdin()).map(|it| FileType::from_raw_mode(it.st_mode));
+    matches!(kind, Ok(FileType::Fifo | FileType::Socket))
+}
+
+/// Locks a name for a restart. Returns `None` if the file cannot be written.
+fn claim_for_restart(series: &SeriesFiles, holder: &Holder) -> io::Result<Option<Claim>> {
+    let path = series.path();
+    match Claim::take(&series.lock_file(), holder) {
+        Ok(claim) => Ok(Some(claim)),
+        Err(claim::Error::File(error)) => {
+            log::info!("cannot lock {}: {error}", path.display());
+            Ok(None)
+        }
+        Err(why) => Err(io::Error::other(format!(
+            "cannot restart {}: {why}",
+            path.display()
+        ))),
+    }
+}
+
+/// Locks a name for a new command, which runs in any case.
+fn claim_for_command(series: &SeriesFiles, holder: &Holder) -> Option<Claim> {
+    let (claim, path) = (Claim::take(&series.lock_file(), holder), series.path());
+    let path = path.display();
+    match &claim {
+        Err(claim::Error::File(error)) => log::info!("cannot lock {path}: {error}"),
+        Err(why) => warn(format!("the name {path} is in use: {why}")),
+        Ok(_) if series.is_used() => warn(format!(
+            "this job replaces the checkpoints of an earlier one with -C {path}, which --continue would restart"
+        )),
+        Ok(_) => {}
+    }
+    claim.ok()
+}
+
 impl Options {
     /// Selects and checks the checkpoint of a restart, and warns of what would prevent the next.
-    pub fn prepare(&self, mosd: Mosd) -> io::Result<(Option<Restart>, Option<Saving>)> {
-        let (restart, saving) = match &self.origin {
-            Origin::Command(name) => {
-                let series = name.as_deref().map(SeriesFiles::named).transpose()?;
-                (None, series.map(|it| self.begin(it)).transpose()?)
+    pub fn prepare(&self, mosd: Mosd) -> io::Result<Prepared> {
+        let mut job = Prepared::default();
+        match &self.origin {
+            Origin::Command(None) => {}
+            Origin::Command(Some(name)) => {
+                job.saving = Some(self.begin(SeriesFiles::named(name)?)?);
+                if has_piped_input() {
+                    warn(
+                        "standard input is a pipe or socket, which a checkpoint does not include; \
+                         the job cannot be stopped while data is unread there, so redirect it from a file or /dev/null",
+                    );
+                }
             }
             Origin::File(path) => {
-                let restart = Restart::open(path)?;
-                let saving = restart.series()?.map(|it| self.begin(it)).transpose()?;
-                (Some(restart), saving)
+                if let Some(series) = job.restart.insert(Restart::open(path)?).series()? {
+                    job.saving = Some(self.begin(series)?);
+                } else {
+                    let file = SeriesFiles::named(&path.canonicalize()?.to_string_lossy())?;
+                    job.claim = claim_for_restart(&file, &Holder::this_process(String::new())?)?;
+                }
             }
             Origin::Newest(name) => {
+                let series = SeriesFiles::named(name)?;
+                let previous = Holder::read(&series.lock_file());
                 // Without the lock, another job could still add a newer one.
-                let saving = self.begin(SeriesFiles::named(name)?)?;
-                (Some(saving.newest()?), Some(saving))
+                job.restart = Some(job.saving.insert(self.begin(series)?).newest()?);
+                if previous.is_some_and(|it| it.is_command) {
+                    warn(
+                        "the exit status of a command on a kept cluster is not recorded; \
+                         if this job has finished, its end is now repeated",
+                    );
+                }
             }
-        };
-        (restart.iter()).try_for_each(|it| it.check(&self.other_files, mosd))?;
-        match &saving {
+        }
+        if let Some(restart) = &job.restart {
+            restart.check(&self.other_files, mosd)?;
+            if restart.had_piped_input() && !self.other_files.contains_key(&0) {
+                warn(
+                    "the job's standard input was a pipe or socket; what it had not read from there is lost, \
+                     and it now reads the input of this command",
+                );
+            }
+        }
+        match &job.saving {
             Some(saving) => (saving.series.obstacles(self.size, mosd).iter()).for_each(warn),
             None if self.saves_on_term => {
                 return Err(io::Error::other(
@@ -114,29 +187,21 @@ impl Options {
             }
             None => {}
         }
-        Ok((restart, saving))
+        Ok(job)
     }
 
     fn begin(&self, series: SeriesFiles) -> io::Result<Saving> {
-        let (path, is_new) = (series.path(), matches!(self.origin, Origin::Command(_)));
-        let selection = ["--continue".into(), path.clone().into_os_string()];
+        let selection = ["--continue".into(), series.path().into_os_string()];
         let words = Vec::from_iter(self.lasting_words.iter().chain(&selection).map(quoted));
         let holder = Holder::this_process(format!("mos up {}", words.join(" ")))?;
-        let (claim, path) = (Claim::take(&series.lock_file(), &holder), path.display());
-        let before = series.list();
-        match &claim {
-            Err(claim::Error::File(error)) => log::info!("cannot lock {path}: {error}"),
-            Err(why) if is_new => warn(format!("the name {path} is in use: {why}")),
-            Err(why) => return Err(io::Error::other(format!("cannot restart {path}: {why}"))),
-            Ok(_) if is_new && !before.is_empty() => warn(format!(
-                "this job replaces the checkpoints {path}.* of an earlier one, which --continue would restart"
-            )),
-            Ok(_) => {}
-        }
+        let claim = match self.origin {
+            Origin::Command(_) => claim_for_command(&series, &holder),
+            _ => claim_for_restart(&series, &holder)?,
+        };
         Ok(Saving {
+            before: series.list(),
             series,
-            before,
-            claim: claim.ok(),
+            claim,
             holder: Mutex::new(holder),
             saves_on_term: self.saves_on_term,
         })
@@ -145,15 +210,13 @@ impl Options {
 
 impl Saving {
     fn newest(&self) -> io::Result<Restart> {
-        let restart = (self.series).newest(|what| warn(format!("{what}, and is not used")))?;
-        // Otherwise the next --continue would select this file again, and repeat the work since.
-        if restart.series()?.as_ref() != Some(&self.series) {
-            let path = restart.path.display();
+        if done::is_recorded(&self.series.done_file()) {
             return Err(io::Error::other(format!(
-                "{path} was saved under another name, which its job keeps; restart it with -R"
+                "the job of {} has finished; to repeat its end, restart a checkpoint with -R",
+                self.series.path().display()
             )));
         }
-        Ok(restart)
+        (self.series).newest(|what| warn(format!("{what}, and is not used")))
     }
 
     fn holder(&self) -> MutexGuard<'_, Holder> {
@@ -168,24 +231,44 @@ impl Saving {
         if let Some(Err(error)) = self.claim.as_ref().map(|it| it.write(&holder)) {
             warn(format!("\"mos up --save\" will not find this job: {error}"));
         }
+        if let Err(error) = done::clear(&self.series.done_file()) {
+            warn(format!(
+                "--continue will take this job for finished: {error}"
+            ));
+        }
+    }
+
+    /// This process is about to become the command, which closes the lock file.
+    pub fn on_exec(&self, paths: &Paths) {
+        self.holder().is_command = true;
+        self.on_start(paths, std::process::id() as i32);
     }
 
     /// Saves the job and has it exit, or reports why it keeps running.
     pub fn stop(&self, cause: &str) {
         eprintln!("mos up: saving the job, because {cause}");
         let running = wait_for(|| self.holder().running.clone());
-        let saved = running.map_or(Err(not_started()), |it| save_and_exit(&it));
-        if let Err(why) = saved
-            && self.series.final_since(&self.before).is_none()
-        {
+        if let Err(why) = save_and_exit(running.as_ref(), &self.series) {
             eprintln!("mos up: the job was not saved, and continues: {why}");
         }
     }
 
-    /// Call when the command has exited.
-    pub fn on_exit(&self) {
-        if let Some(path) = self.series.final_since(&self.before) {
+    /// Call with the result of the command.
+    pub fn on_exit(&self, status: &io::Result<ExitStatus>) {
+        let code = status.as_ref().ok().and_then(ExitStatus::code);
+        let Some(code) = code.and_then(|it| u8::try_from(it).ok()) else {
+            return;
+        };
+        if let Some(path) = self.series.final_since(&self.before, code) {
             eprintln!("mos up: {}", how_to_continue(&path, &self.holder()));
+        } else if code == 0
+            && self.claim.is_some()
+            && self.series.is_used()
+            && let Err(error) = done::record(&self.series.done_file())
+        {
+            warn(format!(
+                "--continue will not know that the job has finished: {error}"
+            ));
         }
     }
 }
@@ -213,7 +296,22 @@ fn wait_for<T>(mut find: impl FnMut() -> Option<T>) -> Option<T> {
     }
 }
 
-fn save_and_exit(job: &Running) -> io::Result<()> {
+/// Returns the checkpoint, or `None` if the program has changed its name or directory.
+fn save_and_exit(job: Option<&Running>, series: &SeriesFiles) -> io::Result<Option<PathBuf>> {
+    let before = series.list();
+    let outcome = request_save(job.ok_or_else(not_started)?);
+    let checkpoint = series.final_since(&before, UNFINISHED);
+    match outcome {
+        // A save can fail after its file has got its name.
+        Ok(Outcome::Stayed(why)) => Err(io::Error::other(why.to_string())),
+        // The job or its node may have ended before the reply.
+        Ok(Outcome::Gone) if checkpoint.is_none() => Err(io::Error::other("it has exited")),
+        Err(error) if checkpoint.is_none() => Err(error),
+        _ => Ok(checkpoint),
+    }
+}
+
+fn request_save(job: &Running) -> io::Result<Outcome> {
     let (mut client, pid) = (cluster::connect_to(&Paths::under(&job.root))?, job.pid);
     let (local, guests) = (true, false);
     wait_for(|| match client.ask(&ToMosd::List { local, guests }) {
@@ -227,20 +325,20 @@ fn save_and_exit(job: &Running) -> io::Result<()> {
         to,
         wait: true,
     })? {
-        FromMosd::Result(Outcome::Stayed(why)) => Err(io::Error::other(why.to_string())),
-        FromMosd::Result(Outcome::Gone) => Err(io::Error::other("it has exited")),
-        FromMosd::Result(_) => Ok(()),
+        FromMosd::Result(outcome) => Ok(outcome),
         _ => Err(cluster::unexpected()),
     };
     // The first process may be waiting for a node.
-    order(Target::Continue)?;
-    order(Target::Save(After::ExitsWith(UNFINISHED)))
+    match order(Target::Continue)? {
+        failure @ (Outcome::Stayed(_) | Outcome::Gone) => Ok(failure),
+        _ => order(Target::Save(After::ExitsWith(UNFINISHED))),
+    }
 }
 
 /// `mos up --save NAME`. Returns when the job's `mos up` has released its nodes.
 pub fn save(name: &str) -> io::Result<()> {
     let series = SeriesFiles::named(name)?;
-    let (path, before) = (series.path(), series.list());
+    let path = series.path();
     let holder = match Holder::read(&series.lock_file()) {
         Some(holder) if holder.host != host_name()? => {
             return Err(io::Error::other(format!(
@@ -248,20 +346,28 @@ pub fn save(name: &str) -> io::Result<()> {
                 path.display()
             )));
         }
-        Some(holder) if holder.owner.is_running() => holder,
+        // The lock of a job without a name has no continuation.
+        Some(holder) if holder.owner.is_running() && !holder.continuation.is_empty() => holder,
         _ => {
             let why = format!("no mos up is running with -C {}", path.display());
             return Err(io::Error::other(why));
         }
     };
-    let saved = (holder.running.as_ref()).map_or(Err(not_started()), save_and_exit);
-    // The node may have ended before it could reply.
-    let Some(checkpoint) = series.final_since(&before) else {
-        let why = saved.err().unwrap_or(io::ErrorKind::NotFound.into());
-        return Err(io::Error::other(format!("the job was not saved: {why}")));
-    };
+    let checkpoint = save_and_exit(holder.running.as_ref(), &series)
+        .map_err(|why| io::Error::other(format!("the job was not saved: {why}")))?
+        .ok_or_else(|| {
+            io::Error::other(format!(
+                "the job was saved and stopped, but has changed its directory or the name {}; \
+                 restart its checkpoint with -R",
+                path.display()
+            ))
+        })?;
     while holder.owner.is_running() {
         std::thread::sleep(POLL_INTERVAL);
+    }
+    if holder.is_command {
+        // This removes the file, which would keep other machines from continuing the job.
+        drop(Claim::take(&series.lock_file(), &holder));
     }
     println!("{}", how_to_continue(&checkpoint, &holder));
     Ok(())

@@ -6,6 +6,7 @@
 //! - `restore`: a mover loads the saved programs into those processes.
 
 mod alike;
+mod input;
 mod members;
 mod overflow;
 pub mod restart;

@@ -20,7 +20,8 @@ use crate::wire::frame::read_frame;
 /// Freezing a smaller process gains too little.
 const MIN_BYTES: u64 = 8 << 20;
 
-/// The processes to freeze, with their sizes in bytes. Only those that have migrated before qualify.
+/// The processes to freeze, with their sizes in bytes. Only those that have migrated before,
+/// and may do so again, qualify.
 pub(super) fn select(saved: &SavedTree, warden: &mut UnixStream) -> io::Result<BTreeMap<i32, u64>> {
     FromMoverExt::AskRoom.send(warden)?;
     let free: u64 = read_frame(warden, size_of::<u64>())?;
@@ -30,6 +31,7 @@ pub(super) fn select(saved: &SavedTree, warden: &mut UnixStream) -> io::Result<B
         let mut roles = saved.job.roles.processes.iter();
         let may_freeze = member.pid != saved.tree.members[0].pid
             && member.settings.freezable
+            && !member.settings.locked
             && program.locked.is_empty()
             && roles.any(|it| it.pid == member.pid && (it.has_migrated || it.is_worker));
         candidates.extend((may_freeze && bytes >= MIN_BYTES).then_some((member.pid, bytes)));

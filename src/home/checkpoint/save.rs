@@ -115,7 +115,9 @@ pub(super) fn try_save(
     let Some(mut head) = checkpoint.describe(&mut stopped)? else {
         return Ok(Attempt::NeedsTree);
     };
-    checkpoint.record.job = JobRecord::of(job.pid, &[job.pid].into(), saving.then, warden)?;
+    let pids = [job.pid].into();
+    super::input::check(&pids, saving)?;
+    checkpoint.record.job = JobRecord::of(job.pid, &pids, saving.then, warden)?;
     let program = checkpoint.copy_last(&mut stopped, &mut memory)?;
     checkpoint.record_files(&mut head, &program)?;
     release(stopped, saving.then, || checkpoint.commit(head, &program))?;

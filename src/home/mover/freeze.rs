@@ -74,7 +74,7 @@ pub(in crate::home) fn freeze_restored(
 ) -> Result<(), Refusal> {
     unix::ignore_file_limit();
     let kill = |_: &Refusal| drop(unix::kill(process.job.pid, unix::SIGKILL));
-    let mut directories = Places::of(process.job.pid, process.id()?.uid, client)?;
+    let mut directories = Places::of(process.job.pid, process.id()?.uid, client)?.with_fallback();
     let first = directories.next()?;
     let mut running = Running::new(process, warden, GoesOn::Itself);
     running.traced = threads.clone();

@@ -8,9 +8,9 @@ use super::asking::Others;
 use super::clock;
 pub(crate) use crate::home::checkpoint::members::{Mosd, can_restore_pids};
 use crate::home::checkpoint::restore::check_cpu;
-use crate::home::checkpoint::saved::Checkpoint;
 use crate::home::checkpoint::saved::relocation::Relocation;
 use crate::home::checkpoint::saved::tree::{What, restorable};
+use crate::home::checkpoint::saved::{Checkpoint, files};
 use crate::wire::cpu::Cpu;
 use crate::wire::cpu::needs::Limit;
 
@@ -43,6 +43,18 @@ impl Verified {
         };
         let name = Path::new(directory).join(settings.checkpoint_file.as_ref()?);
         Some(name.to_string_lossy().into_owned())
+    }
+
+    /// Whether the job's standard input was a pipe or socket from outside.
+    pub fn had_piped_input(&self) -> bool {
+        let is_pipe = |name: &str| !name.starts_with("/dev/");
+        match &self.0 {
+            Checkpoint::One(saved) => (saved.head.files.iter()).any(|it| {
+                it.fd == 0 && matches!(it.what, files::What::Special) && is_pipe(&it.path)
+            }),
+            Checkpoint::Tree(saved) => (saved.tree.things.iter())
+                .any(|it| matches!(it.what, What::Outside { fd: 0 }) && is_pipe(&it.name)),
+        }
     }
 
     pub fn is_portable(&self) -> bool {

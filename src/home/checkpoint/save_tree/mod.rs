@@ -80,6 +80,7 @@ pub(super) fn try_save(
     let mut still = taking.stop(warden)?;
     let since = Instant::now();
     let pids = still.keys().copied().collect();
+    super::input::check(&pids, saving)?;
     taking.record.job = JobRecord::of(job.pid, &pids, saving.then, warden)?;
     taking.examine(&mut still, &mut omissions)?;
     let (mut tree, mut programs) = taking.read(&mut still, &mut omissions, warning)?;

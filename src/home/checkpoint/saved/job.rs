@@ -13,6 +13,9 @@ use crate::sys::identity::Identity;
 use crate::sys::procfs;
 use crate::wire::control::After;
 
+/// The exit status of a job that `mos up` has saved and stopped: `EX_TEMPFAIL` of sysexits(3).
+pub(crate) const UNFINISHED: u8 = 75;
+
 /// Checkpoints of releases up to 38ef7f4f have none, and get the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -20,8 +23,10 @@ pub(crate) struct JobRecord {
     pub roles: Roles,
     /// The first process.
     pub original: Option<Identity>,
-    /// The job exited after this checkpoint, and did no further work.
+    /// The job was to exit after this checkpoint. It did not if the save failed after naming the file.
     pub has_exited: bool,
+    /// The status of that exit.
+    pub exit_status: u8,
     /// The directories of temporary nodes that the processes have in their environment.
     pub node_directories: BTreeSet<String>,
 }
@@ -40,6 +45,7 @@ impl JobRecord {
             roles,
             original: Identity::of(first).ok(),
             has_exited: then.exit_status().is_some(),
+            exit_status: then.exit_status().unwrap_or(0),
             node_directories: pids.iter().filter_map(|it| temporary_node(*it)).collect(),
         })
     }
@@ -77,6 +83,7 @@ mod tests {
         let text = include_str!("../../../../tests/data/stored/checkpoint-job.ron");
         let job = read(text).unwrap();
         assert!(job.has_exited && job.roles.has_workers && job.roles.is_protected);
+        assert_eq!(job.exit_status, UNFINISHED);
         let worker = Role {
             pid: 4712,
             is_worker: true,

@@ -106,6 +106,8 @@ pub(crate) struct Age {
     /// In seconds since 1970.
     taken: u64,
     number: u32,
+    /// The job's name for its checkpoints.
+    pub name: Option<String>,
 }
 
 fn is_tree(file: &File) -> bool {
@@ -134,8 +136,11 @@ impl Checkpoint {
             }
             false => Saved::open(file).map(|it| (it.head.taken, it.head.settings))?,
         };
-        let number = settings.checkpoints;
-        Ok(Age { taken, number })
+        Ok(Age {
+            taken,
+            number: settings.checkpoints,
+            name: settings.checkpoint_file,
+        })
     }
 
     pub(crate) fn job(&self) -> &JobRecord {

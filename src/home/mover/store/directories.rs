@@ -21,6 +21,8 @@ pub struct Places<'a> {
     uid: u32,
     /// The user's own directories.
     own: Option<FreezeConf>,
+    /// Whether mosd's directories follow the user's own.
+    has_fallback: bool,
     tried: Vec<PathBuf>,
 }
 
@@ -36,8 +38,15 @@ impl<'a> Places<'a> {
             client,
             uid,
             own: own(&environment, uid)?,
+            has_fallback: false,
             tried: Vec::new(),
         })
+    }
+
+    /// For a process whose environment may name the directories of another machine.
+    pub(crate) fn with_fallback(mut self) -> Self {
+        self.has_fallback = true;
+        self
     }
 
     /// The next file; `None` when all directories have been tried.
@@ -58,6 +67,9 @@ impl<'a> Places<'a> {
             if let Ok(file) = made {
                 return Ok(Some(file));
             }
+        }
+        if self.has_fallback {
+            return self.next_of_mosd();
         }
         failed.map_or(Ok(None), |why| Err(io::Error::other(why)))
     }

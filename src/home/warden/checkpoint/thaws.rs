@@ -9,8 +9,6 @@ use std::time::{Duration, Instant};
 use crate::sys::ids::Pid;
 use crate::wire::hints;
 
-const REPORT_AFTER: Duration = Duration::from_secs(10);
-
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
     /// It is to be frozen on its way home, or when it has arrived.
@@ -33,7 +31,9 @@ pub struct Thaws {
     pub all: BTreeMap<Pid, Thaw>,
     /// Since when the next one has waited for memory.
     blocked_since: Option<Instant>,
-    has_reported: bool,
+    longest_wait: Duration,
+    /// The last warning: whether processes were thawed despite the shortage.
+    reported: Option<bool>,
 }
 
 impl Thaws {
@@ -48,10 +48,20 @@ impl Thaws {
         self.blocked_since = None;
     }
 
-    /// The next process does not fit anywhere. Returns whether to tell the user, which is done once.
-    pub fn on_blocked(&mut self, now: Instant) -> bool {
-        now - *self.blocked_since.get_or_insert(now) >= REPORT_AFTER
-            && !std::mem::replace(&mut self.has_reported, true)
+    /// The next process does not fit anywhere.
+    pub fn on_blocked(&mut self, now: Instant) {
+        let waited = now - *self.blocked_since.get_or_insert(now);
+        self.longest_wait = self.longest_wait.max(waited);
+    }
+
+    /// The longest that any has waited for memory. The others need not wait that long again.
+    pub fn longest_wait(&self) -> Duration {
+        self.longest_wait
+    }
+
+    /// Whether a warning about the shortage would differ from the last one.
+    pub fn may_report(&mut self, is_thawed: bool) -> bool {
+        self.reported.replace(is_thawed) != Some(is_thawed)
     }
 
     /// Tells the user, and the manager of a cluster that machines join.

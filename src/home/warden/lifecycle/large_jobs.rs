@@ -1,16 +1,16 @@
 //! Saves and restarts a job that is larger than its home, by keeping its workers frozen meanwhile.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::memory::server_for;
-use super::returns::SMALL;
+use super::returns::{SMALL, resident};
 use crate::config::{Paths, joining};
 use crate::home::mover::store::park;
 use crate::home::mover::{Freeze, Job};
 use crate::home::warden::Warden;
-use crate::home::warden::checkpoint::thaws::{Stage, Thaw};
+use crate::home::warden::checkpoint::thaws::{Stage, Thaw, Thaws};
 use crate::home::warden::link::nodes;
-use crate::home::warden::memory::Offer;
+use crate::home::warden::memory::{Offer, Regrowth, Room};
 use crate::home::warden::outage::tell_user;
 use crate::home::warden::tree::{Process, Request};
 use crate::sys::ids::Pid;
@@ -19,6 +19,10 @@ use crate::wire::control::{Frozen, Target};
 
 /// A smaller process returns so quickly that a login node does not notice it.
 const LOGIN_NODE_LIMIT: u64 = 64 << 20;
+/// How long a frozen process waits for a server, if it would take more than half of home's free memory.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long it waits before it exceeds the node's share, which may not be enforced, or uses swap space.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Warden {
     /// Decides whether a process that returns for a tree checkpoint is to be frozen.
@@ -32,12 +36,23 @@ impl Warden {
         if bytes < SMALL || !self.checkpoints.may_freeze_member(pid) {
             return;
         }
-        let remote = self.tree.iter().filter(|it| !it.is_home()).count() as u64;
         let spares_home = bytes >= LOGIN_NODE_LIMIT && joining::is_thawing(&Paths::from_env());
-        if spares_home || !self.has_ample_room(pid, bytes.saturating_mul(remote)) {
+        if spares_home || !self.has_room_for_job(pid, bytes) {
             let stage = Stage::Planned;
             (self.checkpoints.thaws.all).insert(pid, Thaw { stage, bytes, node });
         }
+    }
+
+    /// Whether all remote processes can return, if each has `bytes` of memory.
+    fn has_room_for_job(&mut self, pid: Pid, bytes: u64) -> bool {
+        let free = self.memory.room(&self.tree, pid).free;
+        let free = free.saturating_sub(self.regrowth(Regrowth::All));
+        let fits = |missing: u64| missing.saturating_add(room::reserve_for(missing)) <= free;
+        let remote = || self.tree.iter().filter(|it| !it.is_home());
+        // Their old pages are reused, but measuring those is slow.
+        let missing = remote().map(|it| bytes.saturating_sub(resident(it.pid())));
+        fits(bytes.saturating_mul(remote().count() as u64))
+            || fits(missing.fold(0, u64::saturating_add))
     }
 
     /// A member of a tree checkpoint is at home. If its freeze fails, it is saved like any other.
@@ -94,6 +109,8 @@ impl Warden {
         }
         if let Some((pid, thaw)) = next.filter(|_| !is_busy) {
             self.thaw_member(pid, thaw);
+        } else if self.checkpoints.thaws.all.is_empty() {
+            self.checkpoints.thaws = Thaws::default();
         }
     }
 
@@ -101,11 +118,27 @@ impl Warden {
         let may_migrate = self.tree.is(pid, |it| !it.settings().locked);
         let node =
             node.or_else(|| server_for(bytes, &mut nodes::candidates()).filter(|_| may_migrate));
+        let waited = self.checkpoints.thaws.longest_wait();
+        let has_room = self.memory.room(&self.tree, pid).free > bytes + room::reserve_for(bytes);
         let fits = match node {
-            Some(_) => self.memory.room(&self.tree, pid).free > bytes + room::reserve_for(bytes),
-            None => self.has_ample_room(pid, bytes),
+            Some(_) => has_room,
+            None => self.has_ample_room(pid, bytes) || has_room && waited >= SERVER_TIMEOUT,
         };
-        if fits {
+        let is_overdue = !fits && waited >= ROOM_TIMEOUT;
+        let exceeds_share = is_overdue && {
+            let machine = Room::of(pid);
+            machine.free.saturating_add(machine.swap) > bytes
+        };
+        if is_overdue && self.checkpoints.thaws.may_report(exceeds_share) {
+            let text = match exceeds_share {
+                true => "warning: some processes are thawed although their home is short of memory",
+                false => {
+                    "some processes stay frozen until a node has the memory for them: see \"mos ps\""
+                }
+            };
+            tell_user(&self.tree, pid, text);
+        }
+        if fits || exceeds_share {
             self.checkpoints.thaws.set_stage(pid, Stage::Leaving);
             self.send_to(pid, Target::Continue);
             node.into_iter()
@@ -114,10 +147,6 @@ impl Warden {
         }
         // Those that have left may still have their old pages here.
         self.send_hosts(self.home_copies.reclaim_all(&self.tree));
-        if self.checkpoints.thaws.on_blocked(Instant::now()) {
-            let text =
-                "some processes stay frozen until a node has the memory for them: see \"mos ps\"";
-            tell_user(&self.tree, pid, text);
-        }
+        self.checkpoints.thaws.on_blocked(Instant::now());
     }
 }

@@ -56,9 +56,15 @@ impl Warden {
         }
     }
 
+    pub(crate) fn next_sample(&self) -> Option<Instant> {
+        self.summary.as_ref()?.deadline().or_else(|| {
+            let first = self.tree.get(self.tree.resolve(self.tree.job().root))?;
+            self.checkpoints.space.deadline(first)
+        })
+    }
+
     pub(crate) fn sample_job(&mut self, now: Instant) {
-        let deadline = self.summary.as_ref().and_then(Summary::deadline);
-        if deadline.is_none_or(|at| now < at) {
+        if self.next_sample().is_none_or(|at| now < at) {
             return;
         }
         let cpu_before = thread_ns();

@@ -43,7 +43,7 @@ impl Warden {
             self.pool_workers.deadline(),
             self.mailboxes.deadline(),
             self.leases.deadline(),
-            self.summary.as_ref().and_then(|it| it.deadline()),
+            self.next_sample(),
         ];
         let next = deadlines.into_iter().flatten().min();
         next.map(|at| at.saturating_duration_since(Instant::now()))
