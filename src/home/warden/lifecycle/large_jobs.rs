@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use super::memory::server_for;
 use super::returns::{SMALL, resident};
 use crate::config::{Paths, joining};
 use crate::home::mover::store::park;
@@ -16,6 +15,7 @@ use crate::home::warden::tree::{Process, Request};
 use crate::sys::ids::Pid;
 use crate::sys::{room, unix};
 use crate::wire::control::{Frozen, Target};
+use crate::wire::refuge;
 
 /// A smaller process returns so quickly that a login node does not notice it.
 const LOGIN_NODE_LIMIT: u64 = 64 << 20;
@@ -116,8 +116,11 @@ impl Warden {
 
     fn thaw_member(&mut self, pid: Pid, Thaw { bytes, node, .. }: Thaw) {
         let may_migrate = self.tree.is(pid, |it| !it.settings().locked);
-        let node =
-            node.or_else(|| server_for(bytes, &mut nodes::candidates()).filter(|_| may_migrate));
+        let request = refuge::Request::new(pid, bytes.div_ceil(1 << 20));
+        let node = match node {
+            None if may_migrate => nodes::chooser(self.home()).choose(&request),
+            node => node,
+        };
         let waited = self.checkpoints.thaws.longest_wait();
         let has_room = self.memory.room(&self.tree, pid).free > bytes + room::reserve_for(bytes);
         let fits = match node {
