@@ -292,11 +292,10 @@ impl Waiting {
             // A node reports too little room just after it has joined, or a guest has left.
             return None;
         }
-        // One that was frozen here has fitted before.
         let request = (
             megabytes,
             wait.since.elapsed(),
-            fits_here || !wait.is_direct,
+            fits_here || wait.has_fitted && !wait.is_direct,
         );
         let order = match self.turns.decide(request, count, &input.servers, guests) {
             Verdict::Wait => None,
@@ -346,7 +345,10 @@ impl Waiting {
         }
         process.forget_samples();
         let Err((target, why)) = result else {
-            process.wait = (order.targets[0] == FREEZE).then(|| Wait::new(order.megabytes));
+            process.wait = (order.targets[0] == FREEZE).then(|| Wait {
+                has_fitted: true,
+                ..Wait::new(order.megabytes)
+            });
             return process.refusal = None;
         };
         process.refusal = Some(why.clone());

@@ -17,6 +17,8 @@ pub(super) struct Wait {
     /// It can go from its file to a node, without passing through this machine's memory.
     pub is_direct: bool,
     /// A guest has been frozen to make room for it.
+    /// The manager has frozen it while it ran here. A restart freezes processes that do not fit.
+    pub has_fitted: bool,
     pub has_turn: bool,
     pub refusals: u32,
     /// When the reports last showed a node that could hold it, or no node at all.
@@ -29,6 +31,7 @@ impl Wait {
             since: Instant::now(),
             megabytes,
             is_direct: false,
+            has_fitted: false,
             has_turn: false,
             refusals: 0,
             fitted_at: Instant::now(),

@@ -116,22 +116,26 @@ impl Warden {
 
     fn thaw_member(&mut self, pid: Pid, Thaw { bytes, node, .. }: Thaw) {
         let may_migrate = self.tree.is(pid, |it| !it.settings().locked);
-        let request = refuge::Request::new(pid, bytes.div_ceil(1 << 20));
-        let node = match node {
-            None if may_migrate => nodes::chooser(self.home()).choose(&request),
-            node => node,
-        };
         let waited = self.checkpoints.thaws.longest_wait();
         let has_room = self.memory.room(&self.tree, pid).free > bytes + room::reserve_for(bytes);
+        let may_exceed_share = waited >= ROOM_TIMEOUT && {
+            let machine = Room::of(pid);
+            machine.free.saturating_add(machine.swap) > bytes
+        };
+        // mosd takes a repeated request for the failure of its last choice, so only a thaw asks.
+        let node = match node {
+            None if may_migrate && (has_room || may_exceed_share) => {
+                let request = refuge::Request::new(pid, bytes.div_ceil(1 << 20));
+                nodes::chooser(self.home()).choose(&request)
+            }
+            node => node,
+        };
         let fits = match node {
             Some(_) => has_room,
             None => self.has_ample_room(pid, bytes) || has_room && waited >= SERVER_TIMEOUT,
         };
         let is_overdue = !fits && waited >= ROOM_TIMEOUT;
-        let exceeds_share = is_overdue && {
-            let machine = Room::of(pid);
-            machine.free.saturating_add(machine.swap) > bytes
-        };
+        let exceeds_share = is_overdue && may_exceed_share;
         if is_overdue && self.checkpoints.thaws.may_report(exceeds_share) {
             let text = match exceeds_share {
                 true => "warning: some processes are thawed although their home is short of memory",
