@@ -15,6 +15,7 @@ use crate::sys::{nameless, unix};
 use crate::wire::units::bytes;
 
 pub(crate) use crate::home::checkpoint::restart::examine::Mosd;
+pub(crate) use crate::home::saved::job::UNFINISHED;
 
 /// Less is too little for an interpreter and its libraries.
 const MIN_SPACE: u64 = 16 << 20;

@@ -18,10 +18,9 @@ pub(super) use self::claim::Claim;
 use self::claim::{Holder, Running};
 use super::doubts::quoted;
 use super::switch;
-use crate::applets::checkpoint::series::{Entry, Mosd, Restart, SeriesFiles};
+use crate::applets::checkpoint::series::{Entry, Mosd, Restart, SeriesFiles, UNFINISHED};
 use crate::applets::cluster;
 use crate::config::{Paths, host_name};
-use crate::home::saved::job::UNFINISHED;
 use crate::wire::control::{After, FromMosd, Outcome, Target, ToMosd};
 
 /// How long a command may take to become known to mosd.
