@@ -7,6 +7,7 @@ use std::process::Command;
 use std::{env, fs, io};
 
 use compile::{c_compiler, run};
+use miniz_oxide::deflate::compress_to_vec;
 
 #[path = "src/sys/stub/stage/compile.rs"]
 mod compile;
@@ -144,17 +145,19 @@ fn write_scripts(out: &Path) -> io::Result<()> {
     fs::write(out.join("no-unwind.ld"), NO_UNWINDING)
 }
 
-/// Names and contents of what `mos --install` puts beside the commands.
+/// Names and compressed contents of what `mos --install` puts beside the commands.
 fn list_files(out: &Path) -> io::Result<()> {
     let mut list = String::new();
     for (folder, name) in [("man", "MAN"), ("conf", "CONF")] {
         println!("cargo::rerun-if-changed={folder}");
         let mut files = fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()?;
         files.sort_by_key(fs::DirEntry::file_name);
-        writeln!(list, "const {name}: &[(&str, &str)] = &[").expect("a string grows");
+        writeln!(list, "const {name}: &[(&str, &[u8])] = &[").expect("a string grows");
         for file in files {
-            let (path, name) = (fs::canonicalize(file.path())?, file.file_name());
-            writeln!(list, "    ({name:?}, include_str!({path:?})),").expect("a string grows");
+            let name = file.file_name();
+            let path = out.join(format!("{}.deflate", name.to_string_lossy()));
+            fs::write(&path, compress_to_vec(&fs::read(file.path())?, 9))?;
+            writeln!(list, "    ({name:?}, include_bytes!({path:?})),").expect("a string grows");
         }
         list.push_str("];\n");
     }

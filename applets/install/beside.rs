@@ -11,7 +11,7 @@ use clap_complete::{Shell, generate};
 use crate::applets::APPLETS;
 use crate::applets::common::named;
 
-// Name and contents of each file in `man/`, and of each in `conf/`.
+// Name and compressed contents of each file in `man/`, and of each in `conf/`.
 include!(concat!(env!("OUT_DIR"), "/files.rs"));
 
 /// The service, and what its file calls the directory of the commands.
@@ -32,13 +32,17 @@ pub fn write(bin: &Path, called: &Path) -> io::Result<Option<PathBuf>> {
         return Ok(None);
     };
     let share = prefix.join("share");
-    for (name, text) in MAN {
+    for (name, compressed) in MAN {
         let section = name.rsplit('.').next().unwrap_or_default();
-        put(&share.join(format!("man/man{section}")), name, text)?;
+        put(
+            &share.join(format!("man/man{section}")),
+            name,
+            text_of(compressed),
+        )?;
     }
     let samples = share.join("doc/mos/examples");
-    for (name, text) in CONF {
-        put(&samples, name, text)?;
+    for (name, compressed) in CONF {
+        put(&samples, name, text_of(compressed))?;
     }
     completions(&share)?;
     if called
@@ -48,11 +52,16 @@ pub fn write(bin: &Path, called: &Path) -> io::Result<Option<PathBuf>> {
         let own = format!("{}/", called.display());
         let units = prefix.join("lib/systemd/system");
         let service = CONF.iter().filter(|(name, _)| *name == SERVICE);
-        for (name, text) in service {
-            put(&units, name, text.replace(COMMANDS, &own))?;
+        for (name, compressed) in service {
+            put(&units, name, text_of(compressed).replace(COMMANDS, &own))?;
         }
     }
     Ok(Some(share))
+}
+
+fn text_of(compressed: &[u8]) -> String {
+    let bytes = miniz_oxide::inflate::decompress_to_vec(compressed);
+    String::from_utf8(bytes.expect("the build has compressed it")).expect("it is UTF-8")
 }
 
 fn put(dir: &Path, name: &str, contents: impl AsRef<[u8]>) -> io::Result<()> {
