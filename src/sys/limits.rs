@@ -59,7 +59,7 @@ pub fn set_own(resource: u32, (soft, hard): (u64, u64)) -> io::Result<()> {
 /// Soft and hard limit of another process. `prlimit` tells root of a container nothing about one that has become another user
 /// (it asks for `CAP_SYS_RESOURCE`); the file is open to all.
 pub fn of(pid: i32, resource: u32) -> io::Result<(u64, u64)> {
-    let text = fs::read_to_string(format!("/proc/{pid}/limits"))?;
+    let text = super::procfs::text(pid, "limits")?;
     let silent = || {
         io::Error::other(format!(
             "/proc/{pid}/limits has no entry for limit {resource}"
@@ -76,7 +76,7 @@ pub fn of(pid: i32, resource: u32) -> io::Result<(u64, u64)> {
 pub fn all(pid: i32) -> io::Result<Vec<(u32, (u64, u64))>> {
     /// Where the kernel begins to write the values.
     const VALUES: usize = 26;
-    let text = fs::read_to_string(format!("/proc/{pid}/limits"))?;
+    let text = super::procfs::text(pid, "limits")?;
     // Below the heading they stand in the order of their numbers.
     let lines = (0..).zip(text.lines().skip(1));
     let limit = |(resource, line): (u32, &str)| Some((resource, values(line.get(VALUES..)?)?));

@@ -136,7 +136,9 @@ pub fn thread_stat(tid: i32) -> io::Result<Stat> {
 }
 
 /// Files of one record each.
-const RECORDS: [&str; 4] = ["stat", "status", "syscall", "comm"];
+const RECORDS: [&str; 7] = [
+    "stat", "statm", "status", "syscall", "comm", "limits", "cgroup",
+];
 
 /// A file of a process; names in it need not be UTF-8. A process that ended is `ESRCH` or `ENOENT`.
 pub(super) fn text(pid: i32, file: &str) -> io::Result<String> {

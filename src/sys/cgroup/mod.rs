@@ -26,15 +26,12 @@ pub struct Cgroups(String);
 
 impl Cgroups {
     pub fn of(pid: i32) -> Cgroups {
-        Cgroups::read(&format!("/proc/{pid}/cgroup"))
+        Cgroups(super::procfs::text(pid, "cgroup").unwrap_or_default())
     }
 
     pub fn own() -> Cgroups {
-        Cgroups::read("/proc/self/cgroup")
-    }
-
-    fn read(path: &str) -> Cgroups {
-        Cgroups(String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned())
+        let text = fs::read("/proc/self/cgroup").unwrap_or_default();
+        Cgroups(String::from_utf8_lossy(&text).into_owned())
     }
 
     /// Whether freezing has been requested. It may not have completed: a process that waits for its

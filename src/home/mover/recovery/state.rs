@@ -28,15 +28,18 @@ impl Protection {
     /// `None` unless the process is a deputy.
     pub fn of(pid: i32) -> Option<Protection> {
         let first = stubs::deputy(pid).ok()??;
-        let read = |offset| mem::read_word(pid, first + offset).ok();
+        let decided = mem::read_word(pid, first + stub::DECIDED).ok()? as u32;
+        let mut words = [0; (journal::TASK_LOG_END + 8 - journal::FD) as usize];
+        mem::read_exact(pid, first + journal::FD, &mut words).ok()?;
+        let word = |offset: u64| mem::word64(&words, (offset - journal::FD) as usize);
         Some(Protection {
-            decided: read(stub::DECIDED)? as u32,
-            renews: read(journal::RENEWS)?,
-            journal: read(journal::FD)?,
-            records: (read(journal::START)?, read(journal::END)?),
-            size: read(journal::SIZE)?,
-            has_appended: read(journal::APPENDED)? != 0,
-            has_task_log: read(journal::TASK_LOG_END)? > journal::TASK_LOG,
+            decided,
+            renews: word(journal::RENEWS),
+            journal: word(journal::FD),
+            records: (word(journal::START), word(journal::END)),
+            size: word(journal::SIZE),
+            has_appended: word(journal::APPENDED) != 0,
+            has_task_log: word(journal::TASK_LOG_END) > journal::TASK_LOG,
         })
     }
 
