@@ -30,6 +30,7 @@ use crate::config::{Paths, joining};
 use crate::sys::unix::{self, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM};
 use crate::sys::{abi, procfs, room};
 use crate::wire::control::{Frozen, Place, ProcInfo, Target};
+use crate::wire::refuge::Chooser;
 use jobs::Jobs;
 use local::Local;
 use orders::{Failure, Order};
@@ -242,7 +243,9 @@ impl Waiting {
         let mut orders = self.decide_local(&local, &input, now);
         frozen.sort_unstable();
         self.turns.observe(&input.servers);
-        let mut thaws = Thaws::new(&self.paths);
+        let mut chooser = Chooser::new(self.paths.clone(), joining::HOME);
+        let mut choose = |it: &_| chooser.choose(it);
+        let mut thaws = Thaws::new(&mut choose);
         for (_, pid) in &frozen {
             orders.extend(self.decide_frozen(*pid, frozen.len(), &mut input, &mut thaws, &guests));
         }
