@@ -16,7 +16,7 @@ const HEAD: u64 = 256;
 const ELF_OF_32_BITS: &[u8] = b"\x7fELF\x01";
 
 /// The variable that holds the count of `mosrun --workers`.
-pub(crate) const WORKERS: &str = crate::wire::hints::Worker::COUNT_VARIABLE;
+pub(crate) const WORKERS: &str = "MOS_WORKERS";
 pub(crate) const CPUINFO: &str = "/proc/cpuinfo";
 /// The `argv[0]` with which this binary runs a [`Tool`].
 pub(crate) const TOOL_WRAPPER: &str = "mos-tool";

@@ -111,8 +111,6 @@ pub(crate) struct Worker {
 impl Worker {
     /// The most memory that a worker is assumed to need, until its size is known.
     pub(crate) const ASSUMED_MB: u32 = 512;
-    /// Holds the count of `mosrun --workers`.
-    pub(crate) const COUNT_VARIABLE: &str = "MOS_WORKERS";
     const LASTING: u64 = 1 << 62;
     const MAX_MB: u32 = (1 << 22) - 1;
 
@@ -139,6 +137,9 @@ pub(crate) enum Hint {
     Active,
     /// The command of the pool whose worker is placed next. That worker accepts [`UNDECIDED`].
     Pool(CommandId),
+    /// The count of CPUs of a job that has had workers, or 0 if it has no count. It also precedes
+    /// each registration, so a warden that has not sent it is of an earlier release.
+    Workers(Option<u32>),
 }
 
 /// A short digest of a command line.
@@ -160,6 +161,8 @@ impl Hint {
             Hint::Idle => with_pid(1, Pid(0)),
             Hint::Active => with_pid(2, Pid(0)),
             Hint::Pool(CommandId(bits)) => with_pid(3, Pid(bits)),
+            Hint::Workers(None) => with_pid(4, Pid(0)),
+            Hint::Workers(Some(count)) => with_pid(5, Pid(count.try_into().unwrap_or(MAX_PID))),
         };
         let outcome = Outcome::Gone;
         ToMosd::Moved { id, outcome }
@@ -174,6 +177,8 @@ impl Hint {
             (1, Some(_)) => Some(Hint::Idle),
             (2, Some(_)) => Some(Hint::Active),
             (3, Some(Pid(bits))) => Some(Hint::Pool(CommandId(bits))),
+            (4, Some(_)) => Some(Hint::Workers(None)),
+            (5, Some(Pid(count))) => Some(Hint::Workers(Some(count.unsigned_abs()))),
             _ => None,
         }
     }
@@ -186,7 +191,11 @@ mod tests {
     #[test]
     fn hints_differ_from_requests() {
         let pool = Hint::Pool(CommandId::of(b"python3"));
-        for hint in [Hint::Root(Pid(MAX_PID - 1)), Hint::Idle, Hint::Active, pool] {
+        let hints = [Hint::Root(Pid(MAX_PID - 1)), Hint::Idle, Hint::Active, pool];
+        for hint in hints
+            .into_iter()
+            .chain([None, Some(0), Some(8)].map(Hint::Workers))
+        {
             assert_eq!(Hint::decode(&hint.encode()), Some(hint));
         }
         let limit = ReturnLimit {

@@ -127,6 +127,7 @@ pub struct Client {
     root: Option<Pid>,
     idle_since: Option<Instant>,
     pool_command: Option<CommandId>,
+    workers: Option<u32>,
 }
 
 impl Client {
@@ -160,6 +161,7 @@ impl Client {
     fn on_hint(&mut self, hint: Hint) {
         match hint {
             Hint::Pool(command) => self.pool_command = Some(command),
+            Hint::Workers(count) => self.workers = count,
             // Its pids differ from mosd's, and one may be mapped to a mosrun that never runs.
             _ if self.is_nested() => {}
             Hint::Root(pid) => self.root = Some(pid),
@@ -171,6 +173,11 @@ impl Client {
     /// See [`Hint::Pool`].
     pub(crate) fn pool_command(&self) -> Option<CommandId> {
         self.pool_command
+    }
+
+    /// See [`Hint::Workers`].
+    pub(crate) fn workers(&self) -> Option<u32> {
+        self.workers.filter(|_| self.is_warden())
     }
 
     pub fn is_warden(&self) -> bool {
@@ -262,6 +269,8 @@ impl Clients {
             root: None,
             idle_since: None,
             pool_command: None,
+            // A warden of an earlier release may have workers, and does not say so.
+            workers: Some(0),
         };
         self.table.insert(self.last_id, client);
         Ok(self.last_id)

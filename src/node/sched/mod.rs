@@ -55,7 +55,6 @@ use placement::Placements;
 use probes::Probes;
 use traffic::Traffic;
 use trials::Trials;
-use weights::PoolSizes;
 use workers::Workers;
 use workload::Workload;
 
@@ -95,7 +94,6 @@ pub struct Scheduler {
     features: CpuFeatures,
     workload: Workload,
     workers: Workers,
-    pool_sizes: PoolSizes,
     placements: Placements,
     freezing: Freezing,
     packing: Option<Packing>,
@@ -135,7 +133,6 @@ impl Scheduler {
             features: CpuFeatures::new(config),
             workload: Workload::default(),
             workers: Workers::default(),
-            pool_sizes: PoolSizes::default(),
             placements: Placements::default(),
             freezing: Freezing::default(),
             packing: None,
@@ -195,7 +192,6 @@ impl Scheduler {
     pub fn on_disconnect(&mut self, client: ClientId, role: Role) {
         self.workload.on_disconnect(client, role);
         self.placements.on_disconnect(client);
-        self.pool_sizes.forget(client);
     }
 
     pub fn next_deadline(&self) -> Instant {
@@ -240,9 +236,6 @@ impl Scheduler {
     }
 
     fn begin_round(&mut self, cx: Context, now: Instant) {
-        if !self.has_recovered() {
-            self.recover_pool_sizes(cx.clients, now);
-        }
         let needed = self.auto_migrate || self.meter.managed_only() || self.freezing.is_active(cx);
         if needed && self.workload.round_deadline().is_none() {
             let may_leave = self.auto_migrate && cx.cluster.modes().may_migrate().0;
@@ -297,7 +290,7 @@ impl Scheduler {
                 processes.insert(Pid(sample.pid), (owner, it));
             }
         }
-        self.weigh(site.node, processes.values_mut().map(|(_, it)| it), now);
+        self.weigh(cx, processes.values_mut().map(|(_, it)| it), now);
         let sampled = processes.values_mut().map(|(_, it)| it);
         self.traffic
             .end_round(sampled, &site, &mut self.balancer.links);

@@ -45,7 +45,7 @@ impl Scheduler {
         let time = self.time(now);
         match note {
             PeerNote::Threads(used) => {
-                let limit = self.weight_limit();
+                let limit = self.weight_limit(cx.clients);
                 let part = self.balancer.on_threads(from, used, limit, time);
                 let reply = PeerNote::Counted((part * 1000.0).round() as u16);
                 self.actions.push(Action::Note(from, reply));

@@ -166,9 +166,6 @@ impl Scheduler {
         let mut request = Request::new(warden, Bound { needs, begins });
         request.memory = Worker::of_query(id).map_or(0, |it| it.needs_mb);
         request.exec = Some(Exec { id, pid, forecast });
-        if Worker::of_query(id).is_some() {
-            self.pool_sizes.on_worker(warden, pid, Instant::now());
-        }
         if Worker::of_query(id).is_some_and(|it| it.is_lasting)
             && let Some(command) = cx.clients.get(warden).and_then(|it| it.pool_command())
             && let Ok(stat) = procfs::stat(pid.0)

@@ -101,6 +101,7 @@ impl Warden {
             is_lasting,
         };
         self.placement.sampler()?.on_worker(pid);
+        self.mosd.on_worker(pid);
         let id = worker.query(self.next_id());
         self.pool_workers.add(pid, parent, id, Instant::now());
         if is_lasting {

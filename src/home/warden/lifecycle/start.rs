@@ -188,6 +188,7 @@ impl Warden {
                         is_lasting,
                     }
                     .query(id);
+                    self.mosd.on_worker(candidate.pid);
                 }
                 let (pid, executes) = (candidate.pid, candidate.call.is_some());
                 self.mosd
