@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub(super) use crate::wire::load::IDLE_LOAD;
+
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Report {
     /// A random number that identifies this run of `mos up --join`.

@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// A node whose processes want fewer CPUs is idle, and its allocation may be released.
+pub(crate) const IDLE_LOAD: f64 = 0.05;
+
 /// A node's resources and how much of them is used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Load {

@@ -8,7 +8,7 @@ mod packing;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::messages::Cause;
+use super::messages::{Cause, IDLE_LOAD};
 use packing::Packer;
 pub use packing::Packing;
 
@@ -18,8 +18,6 @@ const MARGIN_S: f64 = 15.0;
 const RISE_S: f64 = 5.0;
 /// It then counts for this long.
 const FALL_S: f64 = 30.0;
-/// Fewer runnable processes are idle.
-const IDLE_LOAD: f64 = 0.05;
 /// A successor is submitted earlier than its expected wait by this time, or this part of an
 /// allocation's. That costs nothing, because its predecessor leaves when it starts.
 const LEAD_S: f64 = 20.0;

@@ -16,9 +16,9 @@ pub(super) struct Wait {
     pub megabytes: u32,
     /// It can go from its file to a node, without passing through this machine's memory.
     pub is_direct: bool,
-    /// A guest has been frozen to make room for it.
     /// The manager has frozen it while it ran here. A restart freezes processes that do not fit.
     pub has_fitted: bool,
+    /// A guest has been frozen to make room for it.
     pub has_turn: bool,
     pub refusals: u32,
     /// When the reports last showed a node that could hold it, or no node at all.

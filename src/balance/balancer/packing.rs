@@ -9,6 +9,7 @@ use super::{Asking, BETTER, Balancer, Subject};
 use crate::balance::model::{Process, Site};
 use crate::balance::promises::{Answer, Ask};
 use crate::gossip::Time;
+use crate::wire::load::IDLE_LOAD;
 
 /// The room that a busy process is given, as a multiple of its peak size.
 const ROOM_TO_GROW: f64 = 1.5;
@@ -17,8 +18,6 @@ const TOLERANCE: f64 = 0.2;
 /// By how many CPUs the load of a target may exceed its size. From about 0.1, the balancer would
 /// move a process to the emptied node.
 const OVERLOAD: f64 = 0.08;
-/// A node with more load than this is not released, so its sleeping guests must have less.
-const IDLE_LOAD: f64 = 0.05;
 /// A guest must have been here for this many times its pause, and for this many seconds.
 const STAY_FACTOR: f64 = 10.0;
 const MIN_STAY_S: f64 = 10.0;
