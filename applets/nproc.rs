@@ -40,6 +40,11 @@ pub fn run(args: &[OsString]) -> i32 {
 /// The CPUs for a job of this node. A node counts only as many as it has free memory for, at
 /// `needs_mb` each. `portable` is the job's option, if it has one.
 pub fn count(needs_mb: Option<u32>, portable: Option<bool>) -> io::Result<Cpus> {
+    survey(needs_mb, portable).map(|(cpus, _)| cpus)
+}
+
+/// The result of [`count`], and the most CPUs of a server.
+pub fn survey(needs_mb: Option<u32>, portable: Option<bool>) -> io::Result<(Cpus, u32)> {
     let usable = |load: Load| {
         let fitting = needs_mb.and_then(|mb| load.room_mb().checked_div(mb));
         u32::from(load.cpus.max(1)).min(fitting.unwrap_or(u32::MAX))
@@ -63,8 +68,10 @@ pub fn count(needs_mb: Option<u32>, portable: Option<bool>) -> io::Result<Cpus> 
             .nodes
             .iter()
             .filter(|it| it.name != status.me.name && it.is_in(&own));
+        let mut largest = 0;
         for (node, load) in others.filter_map(|it| Some((it, it.load_if_available()?))) {
             let all = u32::from(load.cpus.max(1));
+            largest = largest.max(all);
             if node.is_in(&incompatible) {
                 cpus.incompatible += all;
             } else {
@@ -72,17 +79,21 @@ pub fn count(needs_mb: Option<u32>, portable: Option<bool>) -> io::Result<Cpus> 
                 cpus.without_memory += all - usable(load);
             }
         }
-        Ok(joining::planned_cpus(&Paths::from_env()).map_or(cpus, |it| as_planned(cpus, it)))
+        let planned = joining::planned_cpus(&Paths::from_env());
+        Ok((planned.map_or(cpus, |it| as_planned(cpus, it)), largest))
     })
 }
 
-/// The most CPUs of a server, or of an allocation that is to come.
-pub fn largest_server() -> Option<u32> {
+/// The most CPUs of a server, or of an allocation that is to come. mosd is asked unless a [`survey`]
+/// has found the former.
+pub fn largest_server(surveyed: Option<u32>) -> Option<u32> {
     let paths = Paths::from_env();
-    let present = refuge::servers(&paths).unwrap_or_default().into_iter();
-    (present.map(|(_, load)| u32::from(load.cpus)))
-        .chain(joining::allocation_cpus(&paths))
-        .max()
+    let ask = || {
+        (refuge::servers(&paths).ok()?.iter())
+            .map(|it| it.1.cpus.into())
+            .max()
+    };
+    surveyed.or_else(ask).max(joining::allocation_cpus(&paths))
 }
 
 /// Waits until Slurm has granted the first job of `mos up --sbatch`. A pool keeps its size for good.

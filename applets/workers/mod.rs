@@ -70,15 +70,18 @@ pub enum Workers {
 impl Workers {
     /// Changes the environment and the fd limit that the job will inherit.
     pub fn export(self, needs_mb: Option<u32>, portable: Option<bool>) -> io::Result<()> {
-        let count = match (self, inherited()) {
-            (Workers::Exactly(count), _) | (_, Some(count)) => count,
+        let (count, largest) = match (self, inherited()) {
+            (Workers::Exactly(count), _) | (_, Some(count)) => (count, None),
             (Workers::OnePerCpu, None) => {
                 // Jupyter would give up on the kernel, which counts again for each pool.
                 if env::var_os(KERNEL).is_none() {
                     nproc::await_size();
                 }
-                let total = nproc::count(needs_mb, portable)?.total();
-                NonZeroU32::new(total).unwrap_or(NonZeroU32::MIN)
+                let (cpus, largest) = nproc::survey(needs_mb, portable)?;
+                (
+                    NonZeroU32::new(cpus.total()).unwrap_or(NonZeroU32::MIN),
+                    Some(largest),
+                )
             }
         };
         if matches!(self, Workers::Exactly(_)) || inherited().is_none() {
@@ -87,7 +90,7 @@ impl Workers {
             set_variable(IN_WORKER, None);
             set_variable(POOL_WORKERS, None);
             let cpus = affinity::allowed().unwrap_or_default();
-            let largest = nproc::largest_server().filter(|it| *it as usize > cpus.len());
+            let largest = nproc::largest_server(largest).filter(|it| *it as usize > cpus.len());
             let largest = largest.map(|it| OsString::from(it.to_string()));
             set_variable(SERVER_CPUS, largest.as_deref());
             let cpus = Vec::from_iter(cpus.iter().map(usize::to_string)).join(",");
