@@ -235,7 +235,7 @@ impl Manager {
                 self.remove_lost();
                 self.show_status();
             }
-            return self.waiting.update(Vec::new(), None);
+            return self.waiting.update(Vec::new(), None, false);
         }
         self.follow_halt_file();
         self.revive_mosd();
@@ -273,8 +273,12 @@ impl Manager {
             address: it.address(),
             usage: it.report.usage,
         });
-        self.waiting
-            .update(servers.collect(), Some(self.policy.has_work()));
+        let is_node_leaving = self.members.all.values().any(Member::is_leaving);
+        self.waiting.update(
+            servers.collect(),
+            Some(self.policy.has_work()),
+            is_node_leaving,
+        );
         self.show_status();
     }
 

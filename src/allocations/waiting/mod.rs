@@ -42,6 +42,8 @@ use turns::{Guest, Turns, Verdict};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A list costs the wardens time for each process, so a long one is rarer unless a process waits.
 const INTERVAL_PER_PROCESS: Duration = Duration::from_millis(15);
+/// The same while a process may have to be frozen, or sent on from a node that leaves.
+const ALERT_INTERVAL_PER_PROCESS: Duration = Duration::from_millis(6);
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
 /// The nodes' reports need this long to show new guests.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
@@ -87,6 +89,7 @@ struct Input {
     servers: Vec<Server>,
     /// `None` while the cluster starts or ends. No process is kept frozen then.
     has_work: Option<bool>,
+    is_node_leaving: bool,
     is_last: bool,
 }
 
@@ -96,6 +99,17 @@ impl Input {
         self.has_work.is_some()
             && self.servers.iter().all(|it| it.usage.room_mb < megabytes)
             && turns::is_worth_waiting(&self.servers, megabytes)
+    }
+
+    /// The time between two lists of that many processes.
+    fn interval(&self, processes: usize, demand: Demand) -> Duration {
+        let is_alert = self.servers.is_empty() || self.is_node_leaving || demand.computing > 0;
+        let each = match (demand.frozen, is_alert) {
+            (0, false) => INTERVAL_PER_PROCESS,
+            (0, true) => ALERT_INTERVAL_PER_PROCESS,
+            _ => Duration::ZERO,
+        };
+        (each * processes as u32).clamp(INTERVAL, MAX_INTERVAL)
     }
 }
 
@@ -124,9 +138,10 @@ pub fn start(paths: &Paths, has_command: bool, events: Sender<Event>) -> io::Res
 }
 
 impl Handle {
-    pub fn update(&self, servers: Vec<Server>, has_work: Option<bool>) {
+    pub fn update(&self, servers: Vec<Server>, has_work: Option<bool>, is_node_leaving: bool) {
         let mut input = self.input.lock().unwrap_or_else(PoisonError::into_inner);
         (input.servers, input.has_work) = (servers, has_work);
+        input.is_node_leaving = is_node_leaving;
     }
 
     /// Thaws the remaining processes, since nothing else would.
@@ -177,23 +192,28 @@ impl Waiting {
                 .list()
                 .map(|it| self.decide(&it, input))
                 .unwrap_or_default();
-            let pause = if orders.iter().all(|it| it.is_tentative) {
-                self.interval()
-            } else {
-                REPORT_DELAY
-            };
+            let awaits_reports = orders.iter().any(|it| !it.is_tentative);
             self.execute(orders);
             if is_last {
                 return;
             }
-            thread::park_timeout(pause);
+            match awaits_reports {
+                true => thread::park_timeout(REPORT_DELAY),
+                false => self.pause(),
+            }
         }
     }
 
-    fn interval(&self) -> Duration {
-        match self.demand.frozen {
-            0 => (INTERVAL_PER_PROCESS * self.processes.len() as u32).clamp(INTERVAL, MAX_INTERVAL),
-            _ => INTERVAL,
+    /// The interval may shorten meanwhile.
+    fn pause(&self) {
+        let begun = Instant::now();
+        loop {
+            let input = self.input();
+            let interval = input.interval(self.processes.len(), self.demand);
+            match interval.checked_sub(begun.elapsed()) {
+                Some(left) if !input.is_last => thread::park_timeout(left.min(INTERVAL)),
+                _ => return,
+            }
         }
     }
 
@@ -411,5 +431,33 @@ fn report(reported: &mut BTreeSet<String>, pid: i32, what: &str, why: String) {
         && reported.insert(why.clone())
     {
         eprintln!("mos up: process {pid} ({name}) {what}: {why}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wide_job_is_listed_rarely_only_while_nothing_is_due() {
+        let server = Server {
+            address: Ipv4Addr::LOCALHOST,
+            usage: Usage::default(),
+        };
+        let interval_ms = |servers, is_node_leaving, computing, frozen| {
+            let input = Input {
+                servers: vec![server; servers],
+                is_node_leaving,
+                ..Input::default()
+            };
+            input
+                .interval(200, Demand { computing, frozen })
+                .as_millis()
+        };
+        assert_eq!(interval_ms(1, false, 0, 0), 3000);
+        assert_eq!(interval_ms(0, false, 0, 0), 1200);
+        assert_eq!(interval_ms(1, true, 0, 0), 1200);
+        assert_eq!(interval_ms(1, false, 1, 0), 1200);
+        assert_eq!(interval_ms(1, false, 0, 1), 1000);
     }
 }
