@@ -15,6 +15,8 @@ use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 use crate::cache::service::{Request, Service};
 use crate::sys::process;
 
+/// A syscall of the guest waits meanwhile, and the table only saves requests.
+const TIMEOUT: Duration = Duration::from_millis(500);
 const ENTRIES: u64 = 128;
 const TIME_LEN: usize = size_of::<i64>();
 const ENTRY_LEN: usize = 32;
@@ -44,9 +46,9 @@ pub(crate) struct Renewals {
 }
 
 impl Renewals {
-    /// `None` with a mosd of a release that has no table.
+    /// `None` with a mosd of a release that has no table, or one that does not answer in time.
     pub(crate) fn connect(manifest: ManifestId) -> Option<Renewals> {
-        let table = Service::connect().ask(&Request::Renewals)?.1?;
+        let table = Service::with_timeout(TIMEOUT).ask(&Request::Renewals)?.1?;
         Some(Renewals { table, manifest })
     }
 

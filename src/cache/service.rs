@@ -8,7 +8,7 @@ use std::io::{self, Read, Write};
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -88,13 +88,18 @@ pub(crate) struct Service {
 
 impl Service {
     pub(crate) fn connect() -> Service {
+        Service::with_timeout(STALL_TIMEOUT)
+    }
+
+    /// `timeout` applies to each reply of mosd.
+    pub(super) fn with_timeout(timeout: Duration) -> Service {
         let connect = || {
             let mut client = Client::connect(&Paths::from_env()).ok()?;
-            client.set_timeout(Some(STALL_TIMEOUT)).ok()?;
+            client.set_timeout(Some(timeout)).ok()?;
             client.send(&ToMosd::Contents { file: SERVICE }).ok()?;
             let stream = UnixStream::from(client.recv().ok()?.1?);
-            stream.set_read_timeout(Some(STALL_TIMEOUT)).ok()?;
-            stream.set_write_timeout(Some(STALL_TIMEOUT)).ok()?;
+            stream.set_read_timeout(Some(timeout)).ok()?;
+            stream.set_write_timeout(Some(timeout)).ok()?;
             Some(stream)
         };
         Service {
