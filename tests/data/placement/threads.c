@@ -1,4 +1,4 @@
-/* Computes in two threads, while the first one sleeps. */
+/* Computes in two threads and two more for each argument, while the first one sleeps. */
 #include <pthread.h>
 #include <unistd.h>
 
@@ -7,9 +7,9 @@ static void *spin(void *unused) {
     return unused;
 }
 
-int main(void) {
+int main(int count, char **arguments) {
     pthread_t thread;
-    for (int i = 0; i < 2; i++)
+    for (int i = 0; i < 2 * count; i++)
         if (pthread_create(&thread, 0, spin, 0)) return 1;
     pause();
 }
