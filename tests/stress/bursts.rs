@@ -60,6 +60,19 @@ fn those_with_a_mosrun_each_are_spread_evenly() {
 }
 
 #[test]
+fn a_burst_right_after_the_start_is_not_taken_for_a_slow_link() {
+    burst(
+        r#"
+        mosd=$(cat etc/mosix/var/mosd.pid); kill -STOP $mosd
+        for i in $(seq 120); do setsid -w mosrun -b ./work & done >where
+        all_wait() { [ $(grep -c "$MOSIX_ROOT" /proc/net/unix) -gt 120 ]; }
+        until_ok all_wait; kill -CONT $mosd; wait
+        spread 120
+        "#,
+    );
+}
+
+#[test]
 fn those_that_wait_for_their_turn_start_when_mosd_says_nothing() {
     burst(
         r#"

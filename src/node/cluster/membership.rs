@@ -31,6 +31,8 @@ pub struct Membership {
     wrong_secret: HashSet<Ipv4Addr>,
     /// This node is turned off: it neither sends nor replies.
     off: bool,
+    /// The nodes whose own datagram has shown that they are up, since [`Membership::take_risen`].
+    risen: Vec<Ipv4Addr>,
 }
 
 fn nodes_of(config: &Config) -> Arc<[Ipv4Addr]> {
@@ -63,6 +65,7 @@ impl Membership {
             nodes,
             wrong_secret: HashSet::new(),
             off: false,
+            risen: Vec::new(),
         })
     }
 
@@ -171,11 +174,19 @@ impl Membership {
                 return None;
             }
         };
+        let was_alive = self.is_alive(message.from);
         let (answer, note) = self.gossip.receive(&message, self.time(now));
+        if from.is_some() && !was_alive && self.is_alive(message.from) {
+            self.risen.push(message.from);
+        }
         if let Some(answer) = answer {
             self.send(&answer);
         }
         note
+    }
+
+    pub(crate) fn take_risen(&mut self) -> Vec<Ipv4Addr> {
+        std::mem::take(&mut self.risen)
     }
 
     fn record_wrong_secret(&mut self, from: SocketAddr) {

@@ -82,6 +82,23 @@ impl Scheduler {
         }
     }
 
+    /// Examines a node before a program waits for it. A burst of starts delays both mosds, so pings
+    /// that began with one would show a slow link, and keep the rest of the burst at home.
+    pub(crate) fn on_node_up(
+        &mut self,
+        cluster: &Cluster,
+        node: Ipv4Addr,
+        now: Instant,
+    ) -> Vec<Action> {
+        let is_direct = hub_of(cluster, node).is_none() && cluster.forbidden(node).is_none();
+        if self.auto_migrate && self.probes.runs_while_idle() && is_direct {
+            self.actions.extend(self.probes.ping(node, now));
+            self.actions
+                .extend(self.features.query([node].into_iter(), now));
+        }
+        self.take_actions()
+    }
+
     /// Ignores other notes.
     pub(super) fn on_hub_note(&mut self, cluster: &Cluster, note: &Note, now: Instant) {
         match HubNote::decode(&note.bytes) {

@@ -333,6 +333,16 @@ impl Scheduler {
             return;
         };
         let client = request.client;
+        log::debug!(
+            "process {} placed on {} after {} attempts; runnable here: {:.2}; candidates: {}",
+            (request.exec.map(|it| it.pid.0))
+                .or(cx.clients.get(client).map(|it| it.peer().pid))
+                .unwrap_or(0),
+            node.unwrap_or(cx.cluster.address()),
+            request.attempts,
+            self.balancer.expected(&self.own_site(cx)).running,
+            describe(&request.candidates)
+        );
         let Some(Exec { id, pid, .. }) = request.exec else {
             if request.starter == Starter::Asker
                 && node == Some(cx.cluster.address())
@@ -344,12 +354,6 @@ impl Scheduler {
             return self.send(Message::new(client, FromMosd::Node(info)));
         };
         let node = node.unwrap_or(cx.cluster.address());
-        log::debug!(
-            "process {pid} placed on {node} after {} attempts; runnable here: {:.2}; candidates: {}",
-            request.attempts,
-            self.own_site(cx).running,
-            describe(&request.candidates)
-        );
         if let Some((pool, _)) = request.pool.filter(|_| node == cx.cluster.address()) {
             self.trials.on_home(pool, pid, Instant::now());
         }

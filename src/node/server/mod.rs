@@ -312,6 +312,9 @@ impl Server {
         for note in self.cluster.membership_mut().receive(now) {
             self.on_note(&note, now);
         }
+        for node in self.cluster.membership_mut().take_risen() {
+            self.schedule(|sched, cx| sched.on_node_up(cx.cluster, node, now));
+        }
     }
 
     fn on_note(&mut self, note: &Note, now: Instant) {
