@@ -5,6 +5,10 @@ use crate::support::scripts;
 /// In a cluster of two, `./work` is known to compute, and says where it ends; `spread N` wants so many of those in `where`, an eighth at each node at least:
 /// a node gets more as it ends them, and without optimization a start elsewhere takes longer than their work.
 fn burst(script: &str) {
+    burst_in(scripts::balanced, script);
+}
+
+fn burst_in(playground: fn(&[&str], &str), script: &str) {
     let prelude = r#"
         cd $MOSIX_ROOT
         cat >work.c <<'END'
@@ -23,7 +27,7 @@ END
             [ $(wc -l <where) = $1 ] && [ $(grep -cx 0 where) -ge $(($1 / 8)) ] && [ $(grep -cx 2 where) -ge $(($1 / 8)) ] || fail "$(sort where | uniq -c)"
         }
     "#;
-    scripts::balanced(&["-n", "2"], &format!("{prelude}{script}"));
+    playground(&["-n", "2"], &format!("{prelude}{script}"));
 }
 
 #[test]
@@ -60,13 +64,13 @@ fn those_with_a_mosrun_each_are_spread_evenly() {
 }
 
 #[test]
-fn a_burst_right_after_the_start_is_not_taken_for_a_slow_link() {
-    burst(
+fn a_burst_right_after_the_start_uses_a_node_that_is_late_to_answer() {
+    burst_in(
+        scripts::placing,
         r#"
-        mosd=$(cat etc/mosix/var/mosd.pid); kill -STOP $mosd
+        mosd=$(cat $(mos at 2 sh -c 'echo $MOSIX_ROOT')/etc/mosix/var/mosd.pid); kill -STOP $mosd
         for i in $(seq 120); do setsid -w mosrun -b ./work & done >where
-        all_wait() { [ $(grep -c "$MOSIX_ROOT" /proc/net/unix) -gt 120 ]; }
-        until_ok all_wait; kill -CONT $mosd; wait
+        until_ok test -s where; kill -CONT $mosd; wait
         spread 120
         "#,
     );
