@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -10,12 +10,13 @@ use std::time::SystemTime;
 use crate::applets::common::named;
 use crate::home::checkpoint::restart::examine::{self, Verified};
 use crate::home::saved::series::Series;
-use crate::home::saved::{Age, Checkpoint, is_damaged, with_path};
+use crate::home::saved::{Age, Checkpoint, is_damaged, messages, with_path};
 use crate::sys::{nameless, unix};
 use crate::wire::units::bytes;
 
 pub(crate) use crate::home::checkpoint::restart::examine::Mosd;
 pub(crate) use crate::home::saved::job::UNFINISHED;
+pub(crate) use crate::home::saved::messages::VARIABLE as AFTER_MESSAGES;
 
 /// Less is too little for an interpreter and its libraries.
 const MIN_SPACE: u64 = 16 << 20;
@@ -65,6 +66,20 @@ impl SeriesFiles {
     /// Exists if the job has finished.
     pub fn done_file(&self) -> PathBuf {
         self.directory.join(format!(".{}.done", self.name))
+    }
+
+    /// Describes the job's standard error as it was when `mos up` had stopped the job.
+    pub fn stopped_file(&self) -> PathBuf {
+        self.directory.join(format!(".{}.stopped", self.name))
+    }
+
+    /// Call when the job has exited after `checkpoint`, and the last message has been printed.
+    pub fn record_messages(&self, checkpoint: &Path) -> io::Result<()> {
+        let _ = fs::remove_file(self.stopped_file());
+        match messages::state(&Checkpoint::open(File::open(checkpoint)?)?) {
+            Some(state) => File::create_new(self.stopped_file())?.write_all(state.as_bytes()),
+            None => Ok(()),
+        }
     }
 
     fn first_number(&self) -> u32 {
@@ -232,6 +247,12 @@ impl Restart {
     pub fn series(&self) -> io::Result<Option<SeriesFiles>> {
         let name = self.checkpoint.series();
         name.as_deref().map(SeriesFiles::named).transpose()
+    }
+
+    /// Whether the job's standard error has grown only between its exit and that of its `mos up`.
+    pub fn has_only_messages(&self, series: &SeriesFiles) -> bool {
+        let recorded = fs::read_to_string(series.stopped_file());
+        recorded.is_ok_and(|it| Some(it) == self.checkpoint.messages_state())
     }
 
     pub fn had_piped_input(&self) -> bool {

@@ -52,6 +52,37 @@ fn a_job_continues_if_it_cannot_be_saved() {
     ));
 }
 
+/// The job's own lines look like those of mos.
+#[test]
+fn a_restart_neither_removes_nor_overlooks_later_output() {
+    script(&format!(
+        r#"{STEPS}
+        cat >alone.py <<'END'
+import os, time
+for n in "123":
+    while not os.path.exists("step" + n): time.sleep(0.05)
+    print(n, flush=True)
+END
+        for job in "sh steps.sh" "$python alone.py"; do
+            rm -f step? run.*; touch step1
+            mos up -C run --save-on-term -- -L $job >log 2>&1 & p=$!
+            until_ok grep -x 1 log; kill $p; wait $p; has "to continue it" log
+            cp -p log stopped; cp .run.stopped record
+            echo "mos up: a line of the user" >>log; cp log changed
+            mos up --continue run 2>said & p=$!
+            until_ok grep "log. was modified after the checkpoint" said
+            cmp log changed || fail "$(cat log)"
+            mos up --save run >said 2>&1 || fail "$(cat said)"; wait $p; rm -f run.2*
+            cp -p stopped log; cp record .run.stopped; touch step2 step3; seq 2 3 >>stopped
+            mos up --continue run 2>said || fail "$(cat said)"
+            grep "after the checkpoint" said && fail "the messages of mos count as output"
+            cmp log stopped || fail "$(cat log)"
+            [ ! -e .run.stopped ] || fail "the record is left"
+        done
+        "#
+    ));
+}
+
 /// A directory with the name of an earlier checkpoint cannot be removed, which is the last step of a save.
 #[test]
 fn a_save_that_fails_after_naming_its_file_is_a_failure() {

@@ -94,6 +94,8 @@ pub struct Prepared {
     pub saving: Option<Saving>,
     /// The lock of a checkpoint whose job has no name.
     pub claim: Option<Claim>,
+    /// The restart is to continue the job's standard error after the messages of its last `mos up`.
+    pub keeps_messages: bool,
 }
 
 fn has_piped_input() -> bool {
@@ -169,6 +171,8 @@ impl Options {
             }
         }
         if let Some(restart) = &job.restart {
+            job.keeps_messages = self.other_files.keys().all(|fd| !matches!(fd, 1 | 2))
+                && (job.saving.as_ref()).is_some_and(|it| restart.has_only_messages(&it.series));
             restart.check(&self.other_files, mosd)?;
             if restart.had_piped_input() && !self.other_files.contains_key(&0) {
                 warn(
@@ -260,14 +264,21 @@ impl Saving {
         };
         if let Some(path) = self.series.final_since(&self.before, code) {
             eprintln!("mos up: {}", how_to_continue(&path, &self.holder()));
-        } else if code == 0
-            && self.claim.is_some()
-            && self.series.is_used()
-            && let Err(error) = done::record(&self.series.done_file())
-        {
-            warn(format!(
-                "--continue will not know that the job has finished: {error}"
-            ));
+            // Without the lock, a restart may be writing already.
+            let take = || Claim::take(&self.series.lock_file(), &self.holder()).ok();
+            let late_claim = self.claim.is_none().then(take).flatten();
+            if (self.claim.is_some() || late_claim.is_some())
+                && let Err(error) = self.series.record_messages(&path)
+            {
+                log::info!("a restart will take these messages for output: {error}");
+            }
+        } else if code == 0 && self.claim.is_some() && self.series.is_used() {
+            let _ = done::clear(&self.series.stopped_file());
+            if let Err(error) = done::record(&self.series.done_file()) {
+                warn(format!(
+                    "--continue will not know that the job has finished: {error}"
+                ));
+            }
         }
     }
 }

@@ -10,7 +10,7 @@ pub(crate) use crate::home::checkpoint::members::{Mosd, can_restore_pids};
 use crate::home::checkpoint::restore::check_cpu;
 use crate::home::checkpoint::saved::relocation::Relocation;
 use crate::home::checkpoint::saved::tree::{What, restorable};
-use crate::home::checkpoint::saved::{Checkpoint, files};
+use crate::home::checkpoint::saved::{Checkpoint, files, messages};
 use crate::wire::cpu::Cpu;
 use crate::wire::cpu::needs::Limit;
 
@@ -55,6 +55,11 @@ impl Verified {
             Checkpoint::Tree(saved) => (saved.tree.things.iter())
                 .any(|it| matches!(it.what, What::Outside { fd: 0 }) && is_pipe(&it.name)),
         }
+    }
+
+    /// See [`messages::state`].
+    pub fn messages_state(&self) -> Option<String> {
+        messages::state(&self.0)
     }
 
     pub fn is_portable(&self) -> bool {

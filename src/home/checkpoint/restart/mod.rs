@@ -21,7 +21,7 @@ use asking::{Others, ask};
 use crate::home::checkpoint::saved::options::Overrides;
 use crate::home::checkpoint::saved::relocation::Relocation;
 use crate::home::checkpoint::saved::{
-    Checkpoint, Saved, files, is_damaged, private, stamp, with_path,
+    Checkpoint, Saved, files, is_damaged, messages, private, stamp, with_path,
 };
 use crate::home::interface::{DONE_AT_HOME, RESTART};
 use crate::home::launch::{self, Location, Options};
@@ -99,6 +99,7 @@ fn try_restart(file: &Path, others: &Others, place: &Options) -> io::Result<i32>
     let node = launch::place(place)?;
     preflight::link_former_nodes(&kept)?;
     clock::keep_monotonic(&kept)?;
+    messages::skip(&mut kept);
     preflight::check_files(&kept, &opened, others, place.checkpoints.truncate)?;
     kept.warnings()
         .iter()
@@ -143,6 +144,7 @@ fn become_it(
     let [checkpoint, read] = [numbers::above(file, aside)?, numbers::above(file, aside)?];
     let mut saved = Saved::open(read.into())?;
     Relocation::apply_to_process(&mut saved.head, file);
+    messages::skip_in_process(&mut saved.head);
     let chdir = |directory: &str| {
         std::env::set_current_dir(directory)
             .map_err(|error| io::Error::new(error.kind(), format!("{directory}: {error}")))

@@ -31,7 +31,6 @@ pub fn check_files(
     }
     let (files, stamps) = checkpoint.data_files();
     let mut changes = files.changes(stamps, others)?;
-    changes.remove_messages();
     if truncate {
         if stamps.is_empty() {
             warn("--truncate has no effect: the checkpoint records no file sizes");

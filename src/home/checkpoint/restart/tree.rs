@@ -14,6 +14,7 @@ use super::attend::{Attendant, end_by};
 use super::standby::Standby;
 use super::{Launch, apart};
 use crate::home::checkpoint::restore::ARE_THERE;
+use crate::home::checkpoint::saved::messages;
 use crate::home::checkpoint::saved::relocation::Relocation;
 use crate::home::checkpoint::saved::tree::pids;
 use crate::home::checkpoint::saved::tree::record::SavedTree;
@@ -56,6 +57,7 @@ pub(super) fn restart(
     drop(saved);
     let mut saved = SavedTree::open(own.into())?;
     Relocation::apply_to_tree(&mut saved.tree, &file);
+    messages::skip_in_tree(&mut saved.tree);
     drop(file);
     let job = Job {
         saved,

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use super::files::{self, OpenFile};
@@ -14,7 +14,7 @@ use super::stamp::{Stamp, Stamps};
 use super::tree::{Tree, What};
 use crate::sys::{abi, filesystems};
 
-const O_ACCMODE: u32 = 3;
+pub(super) const O_ACCMODE: u32 = 3;
 const O_RDWR: u32 = 2;
 const O_APPEND: u32 = 0o2000;
 
@@ -104,6 +104,11 @@ impl DataFiles {
         DataFiles(all.filter(|it| !is_virtual(&it.path)).collect())
     }
 
+    /// The pathname of the first process's standard error.
+    pub(super) fn standard_error(&self) -> Option<&str> {
+        Some(&self.0.iter().find(|it| it.fds.contains(&2))?.path)
+    }
+
     /// Records the state of the regular files. The job must be stopped.
     ///
     /// # Errors
@@ -179,20 +184,6 @@ impl DataFiles {
     }
 }
 
-/// Whether the bytes from `start` to `end` are what `mos up` prints as it ends. It shares the job's
-/// standard error, but its messages are not work that a restart repeats.
-fn has_only_messages(path: &str, start: u64, end: u64) -> bool {
-    const MAX_LEN: u64 = 1 << 16;
-    let mut text = vec![0; end.saturating_sub(start).min(MAX_LEN) as usize];
-    let read = File::open(path).and_then(|it| it.read_exact_at(&mut text, start));
-    let text = String::from_utf8_lossy(&text);
-    let is_own = |line: &str| line.starts_with("mos up: ");
-    read.is_ok()
-        && end - start <= MAX_LEN
-        && text.lines().any(is_own)
-        && (text.lines()).all(|it| is_own(it) || it.starts_with("mosrun: "))
-}
-
 fn sync(path: &Path) -> io::Result<()> {
     let mut options = OpenOptions::new();
     options.read(true).custom_flags(abi::O_NONBLOCK as i32);
@@ -223,8 +214,6 @@ pub struct Changes {
     warnings: BTreeSet<String>,
     /// Files in append mode that have grown, with their saved sizes.
     appended: BTreeMap<String, u64>,
-    /// A file that ends with messages of mos where the job will write, and its saved size.
-    messages: Option<(String, u64)>,
 }
 
 impl Changes {
@@ -249,10 +238,6 @@ impl Changes {
                 )));
             }
             self.warnings.insert(shrunk);
-        } else if file.fds.contains(&2) && has_only_messages(path, before, after) {
-            if !file.appends() && file.offset == before {
-                self.messages = Some((path.clone(), before));
-            }
         } else if after > before && file.appends() {
             self.appended.insert(path.clone(), before);
         } else if now != saved && after > 0 {
@@ -260,16 +245,6 @@ impl Changes {
                 .insert(format!("{path:?} was modified after the checkpoint"));
         }
         Ok(())
-    }
-
-    /// Removes the messages that the job would otherwise overwrite in part.
-    pub(crate) fn remove_messages(&mut self) {
-        if let Some((path, size)) = self.messages.take()
-            && let Err(error) =
-                (File::options().write(true).open(&path)).and_then(|it| it.set_len(size))
-        {
-            log::info!("cannot truncate {path}: {error}");
-        }
     }
 
     /// Discards the output that was appended after the checkpoint.

@@ -9,6 +9,7 @@ pub mod earlier;
 pub mod files;
 mod identity;
 pub(crate) mod job;
+pub(crate) mod messages;
 pub mod notice;
 pub mod omissions;
 pub mod options;

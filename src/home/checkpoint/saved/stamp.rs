@@ -33,6 +33,10 @@ impl Stamp {
         })
     }
 
+    pub(super) fn line(&self) -> String {
+        format!("{} {}.{:09}", self.size, self.mtime.0, self.mtime.1)
+    }
+
     pub(super) fn read(path: &str) -> Option<Stamp> {
         Stamp::of(&fs::metadata(path).ok()?)
     }
@@ -82,4 +86,20 @@ pub(crate) fn restore(
         chmod(path, mode)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The lines of `.NAME.stopped` are compared as text.
+    #[test]
+    fn a_stored_line_still_matches() {
+        let stamp = Stamp {
+            size: 4711,
+            mtime: (1_799_182_561, 42),
+            ..Stamp::default()
+        };
+        assert_eq!(stamp.line(), "4711 1799182561.000000042");
+    }
 }
