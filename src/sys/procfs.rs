@@ -27,7 +27,7 @@ pub(crate) use sockets::{is_established, tcp_peers, tcp_table};
 pub use timers::{Timer, timers};
 
 /// Kernel's unit of process times towards user space, the same on every x86-64: 100 a second.
-const NS_PER_TICK: u64 = 10_000_000;
+pub(crate) const NS_PER_TICK: u64 = 10_000_000;
 /// Most files are not longer, in bytes.
 const USUAL: usize = 4096;
 

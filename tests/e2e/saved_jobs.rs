@@ -217,6 +217,34 @@ END
     );
 }
 
+#[test]
+fn other_closed_files_in_dev_shm_are_reported() {
+    script(
+        r#"
+        directory=$(mktemp -d /dev/shm/scratchXXXXXX); touch $directory/older
+        cat >shm.py <<'END'
+import os, sys, time
+with open(sys.argv[1], "w") as file: file.write("data")
+open("mark", "w").close()
+while not os.path.exists("go"): time.sleep(0.02)
+END
+        is_named() { grep -q "omits the closed file .$directory/made., " $1 || fail "$1: $(cat $1)"; }
+        # The start time of a process is rounded down.
+        until_ok $python -c "import os, time; assert time.time() > os.stat('$directory/older').st_ctime + 0.05"
+        for kind in "" --tree; do
+            rm -f mark go keep.*
+            mosrun $kind -C keep $python shm.py $directory/made 2>>errors$kind & p=$!
+            until_ok test -e mark; saved $p chkexit; wait $p; is_named errors$kind
+            mosrun -R keep.1 2>restart & p=$!
+            until_ok grep omits restart; is_named restart; until_ok known $p
+            saved $p chkexit; wait $p
+            touch go; mosrun -R keep.2 2>restart || fail "$(cat restart)"; is_named restart
+        done
+        rm -r $directory
+        "#,
+    );
+}
+
 /// The checkpoint is edited so that it names another vDSO.
 #[test]
 fn a_job_migrates_and_is_saved_again_under_another_kernel() {

@@ -1,6 +1,7 @@
 """Namespaces for a playground in which packets can be dropped, and a filesystem can fill up.
 
-An ordinary user can create them. The playground runs in them without capabilities.
+They have their own /dev/shm, and an ordinary user can create them.
+The playground runs in them without capabilities.
 """
 
 import functools
@@ -22,7 +23,8 @@ RULES = f"""table ip failures {{
 }}"""
 SETUP = f"""(
     PATH=$PATH:/usr/sbin:/sbin
-    ip link set lo up && nft '{RULES}' && mount -t tmpfs -o size={DISK_BYTES} small "$0"
+    ip link set lo up && nft '{RULES}' && mount -t tmpfs -o size={DISK_BYTES} small "$0" &&
+        mount -t tmpfs shm /dev/shm
 ) && exec setpriv --inh-caps=-all --ambient-caps=-all "$@"
 """
 NEEDS = "user namespaces, iproute2 and nftables"

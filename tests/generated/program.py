@@ -64,7 +64,8 @@ class Program:
 
     @property
     def needs_isolation(self):
-        return self.has_small_disk or self.failure in NETWORK_FAILURES
+        # A checkpoint warns of the files that other programs have in /dev/shm.
+        return self.has_small_disk or self.failure in (*NETWORK_FAILURES, "restart")
 
 
 @dataclass

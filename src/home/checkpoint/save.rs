@@ -218,6 +218,11 @@ impl<'a> Checkpoint<'a> {
     }
 
     fn record_files(&mut self, head: &mut Head, program: &Program) -> Result<(), Refusal> {
+        head.omissions.add_memory_files(
+            &place(head.pid, &self.saving.file),
+            self.record.job.roles.began_ns,
+            &|path, _| head.files.iter().any(|it| path.as_os_str() == &*it.path),
+        );
         report_omissions(head, &channel_fds(program), self.saving)?;
         self.record
             .add_unlinked(head)

@@ -19,6 +19,8 @@ pub(crate) struct Roles {
     pub has_workers: bool,
     /// It was not given `--no-survive` as well.
     pub is_protected: bool,
+    /// When the job was first started, in nanoseconds since 1970. A warden knows it only after a restart.
+    pub began_ns: i64,
     pub processes: Vec<Role>,
 }
 

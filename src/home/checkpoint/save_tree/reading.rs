@@ -12,6 +12,7 @@ use crate::home::checkpoint::saved::data_files::DataFiles;
 use crate::home::checkpoint::saved::omissions::Omissions;
 use crate::home::checkpoint::saved::tree::catalogue::Catalogue;
 use crate::home::checkpoint::saved::tree::{Member, Tree, restorable};
+use crate::home::checkpoint::saved::unfinished::place;
 use crate::home::checkpoint::sharing::{is_shared, written_files};
 use crate::home::interface::Settings;
 use crate::home::mover::Other;
@@ -69,6 +70,11 @@ impl Taking<'_> {
         let mut catalogue = reading.catalogue;
         catalogue.check_views()?;
         catalogue.add_closed_memory_files(&Vec::from_iter(members.iter().map(|it| it.pid)));
+        omissions.add_memory_files(
+            &place(self.job.pid, &self.saving.file),
+            self.record.job.roles.began_ns,
+            &|_, file| catalogue.known(file).is_some(),
+        );
         fault::point("save.read")?;
         let mut tree = catalogue.tree(members)?;
         let mut warnings = Vec::from_iter(warning.or(restorable::descriptor_shortage(&tree)));

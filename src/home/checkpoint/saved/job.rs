@@ -10,7 +10,7 @@ use super::parts::{damaged, read_text};
 use crate::config::Paths;
 use crate::home::mover::roles::Roles;
 use crate::sys::identity::Identity;
-use crate::sys::procfs;
+use crate::sys::{process, procfs};
 use crate::wire::control::After;
 
 /// The exit status of a job that `mos up` has saved and stopped: `EX_TEMPFAIL` of sysexits(3).
@@ -41,6 +41,12 @@ impl JobRecord {
     ) -> io::Result<JobRecord> {
         let mut roles = Roles::ask(warden)?;
         roles.processes.retain(|it| pids.contains(&it.pid));
+        if roles.began_ns == 0 {
+            // The times of files lag by up to a tick.
+            let started = procfs::stat(first)?.start_time as i64 - 1;
+            roles.began_ns = process::realtime_ns() - process::boottime_ns()
+                + started * procfs::NS_PER_TICK as i64;
+        }
         Ok(JobRecord {
             roles,
             original: Identity::of(first).ok(),

@@ -10,6 +10,8 @@ use crate::sys::ids::Pid;
 pub struct Restarts {
     restoring: HashMap<Pid, MoverId>,
     workers: Vec<Role>,
+    /// See [`crate::home::mover::roles::Roles::began_ns`].
+    pub began_ns: i64,
 }
 
 impl Restarts {

@@ -16,6 +16,7 @@ impl Warden {
                 let roles = Roles {
                     has_workers: self.placement.expects_workers() || self.survivors.is_implied(),
                     is_protected: self.survivors.is_implied(),
+                    began_ns: self.checkpoints.restarts.began_ns,
                     processes: self.tree.iter().map(|it| self.role(it)).collect(),
                 };
                 self.movers.send(id, &roles);
@@ -55,6 +56,7 @@ impl Warden {
             sampler.expect_workers();
         }
         self.placement.on_restart();
+        self.checkpoints.restarts.began_ns = roles.began_ns;
         for Pid(pid) in self.checkpoints.restarts.finish(mover) {
             let role = saved.get(&pid).copied().unwrap_or(Role {
                 pid,

@@ -7,6 +7,7 @@
 mod files;
 mod memory;
 mod orphans;
+mod shm;
 mod tasks;
 
 use std::collections::BTreeSet;

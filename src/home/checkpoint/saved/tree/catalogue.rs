@@ -265,7 +265,7 @@ impl<'a> Catalogue<'a> {
             .position(|name| *name == (MASTERS, terminal))
     }
 
-    pub(super) fn known(&self, facts: &Metadata) -> Option<usize> {
+    pub(crate) fn known(&self, facts: &Metadata) -> Option<usize> {
         let name = (facts.dev(), facts.ino());
         self.names.iter().position(|known| *known == name)
     }
