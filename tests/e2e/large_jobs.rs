@@ -1,7 +1,7 @@
 //! Checkpoints of frozen processes, and of jobs that are larger than their home.
 
 use crate::support::fixtures::trees::{PRELUDE, script};
-use crate::support::scripts::placing;
+use crate::support::scripts::{placing, with};
 
 /// Each of `$1` children holds 60 MB once it is remote, and checks them and its fds at the end.
 const HOLDERS: &str = r#"
@@ -69,6 +69,33 @@ fn a_job_that_exceeds_its_home_is_saved_and_restarts_on_a_server() {
             until_ok counts 3 " 2  *here .*holders"; touch go; wait $p
             [ ! -s errors ] || fail "$(cat errors)"
             [ "$(cat out)" = "1 1 1 1" ] || fail "$(cat out)"
+            "#
+        ),
+    );
+}
+
+/// The user's own freeze is not undone.
+#[test]
+fn a_new_warden_thaws_the_workers_of_an_interrupted_checkpoint() {
+    with(
+        ("MOS_FAULT", "save.image:stop"),
+        &["-n", "2", "--no-balance", "--memory", "130,8000"],
+        &format!(
+            r#"{PRELUDE}{HOLDERS}
+            mosrun -C keep $python holders.py 3 >out 2>errors & p=$!
+            until_ok has_started 3; set -- $(cat pids)
+            for it in $2 $3; do move $it 2; touch grow$it; until_ok test -e grown$it; done
+            move $1 preempt
+            mosmigrate $p checkpoint
+            is_stopped() {{ mover=$(pgrep -r T -P $warden -x mos-mover); }}
+            warden=$(pgrep -n -f "^mos-warden .*pid:$p,"); until_ok is_stopped
+            is_frozen() {{ mosps | grep -q "^ *$1 .* P "; }}
+            is_frozen $2 || is_frozen $3 || fail "none is frozen: $(mosps)"
+            kill -9 $warden; kill -CONT $mover
+            until_ok counts 2 " 2  *here .*holders"
+            is_frozen $1 || fail "it was thawed: $(mosps)"
+            move $1 continue; move $1 2; touch grow$1 go; wait $p
+            [ "$(cat out)" = "1 1 1" ] || fail "$(cat out errors)"
             "#
         ),
     );

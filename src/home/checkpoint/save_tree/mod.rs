@@ -88,8 +88,10 @@ pub(super) fn try_save(
     let files = DataFiles::of_tree(&tree);
     tree.stamps.extend(files.stamps()?);
     let count = still.len();
-    // Their locks would keep the warden's movers waiting.
-    taking.frozen.clear();
+    // Their locks keep other movers waiting, such as those of a new warden that would thaw them.
+    if goes_on {
+        taking.frozen.clear();
+    }
     let finish = || -> Result<(), Refusal> {
         fault::point("save.rest")?;
         let former = taking.former.as_ref();

@@ -66,7 +66,7 @@ impl Checkpoints {
         self.group
             .as_ref()
             .is_some_and(|it| it.then != After::Stops)
-            && !self.thaws.all.contains_key(&pid)
+            && self.thaws.stage(pid).is_none()
     }
 
     /// The others get more time, and this one goes back only when it is thawed.

@@ -11,6 +11,7 @@ mod space;
 pub mod thaws;
 
 use std::collections::HashMap;
+use std::fs::File;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
@@ -24,7 +25,7 @@ use crate::sys::abi::{EFAULT, SYS_OPEN};
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::{Notification, Response};
 use crate::sys::{mem, procfs, stub};
-use crate::wire::control::{After, Outcome, Target};
+use crate::wire::control::{After, Frozen, Outcome, Target};
 
 const MINUTE: Duration = Duration::from_secs(60);
 /// The delay of a periodic checkpoint whose process is busy.
@@ -61,7 +62,7 @@ pub struct Checkpoints {
 }
 
 impl Checkpoints {
-    pub fn new(inherited: Vec<String>) -> Checkpoints {
+    pub fn new(inherited: Vec<String>, thaws: File) -> Checkpoints {
         Checkpoints {
             schedules: HashMap::new(),
             due: HashMap::new(),
@@ -70,7 +71,7 @@ impl Checkpoints {
             exits: HashMap::new(),
             restarts: Default::default(),
             space: Default::default(),
-            thaws: Default::default(),
+            thaws: thaws::Thaws::new(thaws),
         }
     }
 
@@ -92,7 +93,7 @@ impl Checkpoints {
     pub fn forget(&mut self, pid: Pid) {
         self.schedules.remove(&pid);
         self.due.remove(&pid);
-        self.thaws.all.remove(&pid);
+        self.thaws.remove(pid);
     }
 
     fn set_due(&mut self, pid: Pid, due: Option<Instant>) {
@@ -166,6 +167,13 @@ impl Checkpoints {
 
     /// A request begins. A process that returns only for a checkpoint goes back afterwards.
     pub fn on_request(&mut self, process: &Process, target: Target) {
+        // It was not frozen for the earlier warden's checkpoint, and any freeze from now on has another cause.
+        if matches!(target, Target::Freeze { .. } | Target::Gather)
+            && process.frozen() == Frozen::No
+            && self.thaws.stage(process.pid()) == Some(thaws::Stage::Inherited)
+        {
+            self.thaws.remove(process.pid());
+        }
         let then = match target {
             Target::Save(then) => Some(then),
             Target::Gather => self.group.as_ref().map(Group::then),

@@ -1,16 +1,28 @@
 //! The processes that a checkpoint or a restart freezes, because home lacks the memory for all of them.
 //!
-//! They are thawed when the job continues. A new warden does not know them, and leaves them frozen.
+//! They are thawed when the job continues. A new warden reads them from a record that the supervisor holds.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Seek;
 use std::net::Ipv4Addr;
+use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
+
 use crate::sys::ids::Pid;
+use crate::wire::frame::{read_frame, to_frame};
 use crate::wire::hints;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+const MAX_RECORD_LEN: usize = 1 << 24;
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
+    /// It belongs to a restart that may still fail.
+    Restoring,
+    /// It was recorded by an earlier warden, whose mover may still be freezing it.
+    Inherited,
     /// It is to be frozen on its way home, or when it has arrived.
     Planned,
     /// It is frozen, unless that has failed.
@@ -18,7 +30,7 @@ pub enum Stage {
     Leaving,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct Thaw {
     pub stage: Stage,
     pub bytes: u64,
@@ -26,9 +38,9 @@ pub struct Thaw {
     pub node: Option<Ipv4Addr>,
 }
 
-#[derive(Default)]
 pub struct Thaws {
-    pub all: BTreeMap<Pid, Thaw>,
+    all: BTreeMap<Pid, Thaw>,
+    record: File,
     /// Since when the next one has waited for memory.
     blocked_since: Option<Instant>,
     longest_wait: Duration,
@@ -37,14 +49,66 @@ pub struct Thaws {
 }
 
 impl Thaws {
+    /// `record` is empty, or was written by the previous warden.
+    pub fn new(mut record: File) -> Thaws {
+        let read = (record.rewind()).and_then(|()| read_frame(&mut record, MAX_RECORD_LEN));
+        let mut all: BTreeMap<Pid, Thaw> = read.unwrap_or_default();
+        for thaw in all.values_mut().filter(|it| it.stage != Stage::Restoring) {
+            thaw.stage = Stage::Inherited;
+        }
+        Thaws {
+            all,
+            record,
+            blocked_since: None,
+            longest_wait: Duration::ZERO,
+            reported: None,
+        }
+    }
+
+    fn write(&self) {
+        if let Err(error) = self.record.write_all_at(&to_frame(&self.all), 0) {
+            log::warn!("a new warden would not thaw the processes of a checkpoint: {error}");
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    pub fn list(&self) -> BTreeMap<Pid, Thaw> {
+        self.all.clone()
+    }
+
+    pub fn stage(&self, pid: Pid) -> Option<Stage> {
+        Some(self.all.get(&pid)?.stage)
+    }
+
     pub fn is_planned(&self, pid: Pid) -> bool {
-        self.all
-            .get(&pid)
-            .is_some_and(|it| it.stage == Stage::Planned)
+        self.stage(pid) == Some(Stage::Planned)
+    }
+
+    /// Call before the process is frozen.
+    pub fn insert(&mut self, pid: Pid, thaw: Thaw) {
+        self.all.insert(pid, thaw);
+        self.write();
+    }
+
+    /// Returns whether it was known.
+    pub fn remove(&mut self, pid: Pid) -> bool {
+        let was_known = self.all.remove(&pid).is_some();
+        if was_known {
+            self.write();
+        }
+        if self.all.is_empty() {
+            (self.blocked_since, self.longest_wait, self.reported) = Default::default();
+        }
+        was_known
     }
 
     pub fn set_stage(&mut self, pid: Pid, stage: Stage) {
-        self.all.entry(pid).and_modify(|it| it.stage = stage);
+        if let Some(&thaw) = self.all.get(&pid) {
+            self.insert(pid, Thaw { stage, ..thaw });
+        }
         self.blocked_since = None;
     }
 

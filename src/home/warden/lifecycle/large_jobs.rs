@@ -7,7 +7,7 @@ use crate::config::{Paths, joining};
 use crate::home::mover::store::park;
 use crate::home::mover::{Freeze, Job};
 use crate::home::warden::Warden;
-use crate::home::warden::checkpoint::thaws::{Stage, Thaw, Thaws};
+use crate::home::warden::checkpoint::thaws::{Stage, Thaw};
 use crate::home::warden::link::nodes;
 use crate::home::warden::memory::{Offer, Regrowth, Room};
 use crate::home::warden::outage::tell_user;
@@ -39,7 +39,7 @@ impl Warden {
         let spares_home = bytes >= LOGIN_NODE_LIMIT && joining::is_thawing(&Paths::from_env());
         if spares_home || !self.has_room_for_job(pid, bytes) {
             let stage = Stage::Planned;
-            (self.checkpoints.thaws.all).insert(pid, Thaw { stage, bytes, node });
+            (self.checkpoints.thaws).insert(pid, Thaw { stage, bytes, node });
         }
     }
 
@@ -72,7 +72,7 @@ impl Warden {
     /// These processes of a failed restart would otherwise stay frozen.
     pub(super) fn discard_restored(&mut self, pids: Vec<Pid>) {
         for pid in pids {
-            if self.checkpoints.thaws.all.remove(&pid).is_some() {
+            if self.checkpoints.thaws.remove(pid) {
                 let _ = unix::kill(pid.0, unix::SIGKILL);
             }
         }
@@ -85,19 +85,31 @@ impl Warden {
         }
         let has_manager = joining::is_thawing(&Paths::from_env());
         let (mut next, mut is_busy) = (None, false);
-        for (pid, thaw) in self.checkpoints.thaws.all.clone() {
-            if self.tree.is(pid, Process::has_request) || self.movers.has(pid) {
+        for (pid, thaw) in self.checkpoints.thaws.list() {
+            if thaw.stage == Stage::Inherited && self.tree.is_alive(pid) {
+                self.tree.update(pid, Process::refresh_frozen);
+                if self.tree.is(pid, |it| it.frozen() != Frozen::No) {
+                    self.checkpoints.thaws.set_stage(pid, Stage::Waiting);
+                }
+            } else if self.tree.is(pid, Process::has_request) || self.movers.has(pid) {
                 is_busy = true;
             } else if !self.tree.is(pid, |it| it.frozen() == Frozen::Preempted) {
-                self.checkpoints.thaws.all.remove(&pid);
+                self.checkpoints.thaws.remove(pid);
+            } else if thaw.stage == Stage::Restoring {
+                // The previous warden was killed. The job may lack other processes, and must not run then.
+                self.checkpoints.thaws.remove(pid);
+                let text = format!(
+                    "process {pid} stays frozen, because its restart was interrupted; kill the job, and restart it"
+                );
+                tell_user(&self.tree, pid, &text);
             } else if park::guest_mb(pid.0).is_some() {
                 // If its node refuses, the manager finds another.
-                self.checkpoints.thaws.all.remove(&pid);
+                self.checkpoints.thaws.remove(pid);
                 thaw.node
                     .into_iter()
                     .for_each(|it| self.send_to(pid, Target::Node(it)));
             } else if thaw.stage == Stage::Leaving {
-                self.checkpoints.thaws.all.remove(&pid);
+                self.checkpoints.thaws.remove(pid);
                 tell_user(
                     &self.tree,
                     pid,
@@ -109,8 +121,6 @@ impl Warden {
         }
         if let Some((pid, thaw)) = next.filter(|_| !is_busy) {
             self.thaw_member(pid, thaw);
-        } else if self.checkpoints.thaws.all.is_empty() {
-            self.checkpoints.thaws = Thaws::default();
         }
     }
 

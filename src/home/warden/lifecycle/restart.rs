@@ -27,8 +27,8 @@ impl Warden {
                 self.movers.send(id, &free);
             }
             FromMoverExt::Freezes { pid, bytes } => {
-                let (stage, node) = (Stage::Waiting, None);
-                (self.checkpoints.thaws.all).insert(Pid(pid), Thaw { stage, bytes, node });
+                let (stage, node) = (Stage::Restoring, None);
+                (self.checkpoints.thaws).insert(Pid(pid), Thaw { stage, bytes, node });
             }
         }
     }
@@ -63,6 +63,7 @@ impl Warden {
                 ..Role::default()
             });
             self.tree.update(Pid(pid), Process::refresh_frozen);
+            self.checkpoints.thaws.set_stage(Pid(pid), Stage::Waiting);
             self.pools.workers.restore(&role);
             sampler.iter().for_each(|it| it.on_restored(&role));
             if role.is_worker || role.has_migrated {

@@ -167,7 +167,7 @@ impl Warden {
             slots: Default::default(),
             holds: Default::default(),
             pins: Pins::new(job.stays),
-            checkpoints: Checkpoints::new(job.inherited.clone()),
+            checkpoints: Checkpoints::new(job.inherited.clone(), kept.thaws),
             hosts: Default::default(),
             outages: Default::default(),
             probes: Default::default(),

@@ -1,5 +1,5 @@
 //! The warden's parent, which restarts it if it is killed. It holds what must survive: the seccomp listener,
-//! the records of notifications and sessions, leased files and private files.
+//! the records of notifications, sessions and thaws, leased files and private files.
 
 use std::fs::File;
 use std::io;
@@ -53,6 +53,7 @@ pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
     let mut keeper = LeaseKeeper::default();
     let record = unix::memfd(c"received")?;
     let sessions = (unix::memfd(c"sessions")?, tree::ancestors(Pid(job.pid)));
+    let thaws = unix::memfd(c"thaws")?;
     sharers::record_inherited(Pid(job.pid));
     let stderr = Stderr::of(Pid(job.pid));
     let mut has_named_limit = false;
@@ -79,6 +80,7 @@ pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
                     (
                         LeaseRegistry::new(theirs, keeper),
                         &sessions,
+                        thaws,
                         private.clone(),
                     ),
                     stderr,
@@ -117,15 +119,20 @@ pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
     }
 }
 
-/// The leases, the session record with the job's ancestors, and the private files.
-type Preserved<'a> = (LeaseRegistry, &'a (File, Vec<Pid>), Option<Arc<Storage>>);
+/// The leases, the session record with the job's ancestors, the record of thaws, and the private files.
+type Preserved<'a> = (
+    LeaseRegistry,
+    &'a (File, Vec<Pid>),
+    File,
+    Option<Arc<Storage>>,
+);
 
 fn warden(
     job: &WardenJob,
     hello: &Hello,
     calls: io::Result<Notifications>,
     launch: Option<UnixStream>,
-    (leases, (record, ancestors), private): Preserved<'_>,
+    (leases, (record, ancestors), thaws, private): Preserved<'_>,
     stderr: Stderr,
 ) -> ! {
     let sessions = record
@@ -135,6 +142,7 @@ fn warden(
         let persistent = Persistent {
             leases,
             sessions,
+            thaws,
             private,
             stderr,
         };
@@ -157,6 +165,7 @@ fn warden(
 pub struct Persistent {
     pub(super) leases: LeaseRegistry,
     pub(super) sessions: Sessions,
+    pub(super) thaws: File,
     pub(super) stderr: Stderr,
     pub(super) private: Option<Arc<Storage>>,
 }

@@ -51,7 +51,7 @@ impl Warden {
 
     fn needs_scans(&self) -> bool {
         self.checkpoints.is_gathering()
-            || !self.checkpoints.thaws.all.is_empty()
+            || !self.checkpoints.thaws.is_empty()
             || self.pins.any_waiting(&self.tree)
     }
 
