@@ -1,6 +1,7 @@
 //! `mos up --save` and `--continue` on a running cluster. `up` has the test with temporary ones.
 
-use crate::support::fixtures::trees::script;
+use crate::support::fixtures::trees::{PRELUDE, script};
+use crate::support::scripts::faulty;
 
 /// A job that prints a line for each of the files `step1` to `step3`.
 const STEPS: &str = r#"
@@ -102,6 +103,40 @@ fn a_save_that_fails_after_naming_its_file_is_a_failure() {
         mos up -C run -- false 2>said; [ ! -e .run.done ] || fail "a new command counts as finished"
         "#
     ));
+}
+
+/// The first checkpoint is refused, because its directory is missing.
+#[test]
+fn a_process_that_asks_to_migrate_during_a_checkpoint_migrates_afterwards() {
+    faulty(
+        "save.file:stop",
+        &format!(
+            r#"{PRELUDE}
+            cat >asks.py <<'END'
+import os, sys, time
+def wait(name):
+    while not os.path.exists(name): time.sleep(0.02)
+if os.fork(): os.wait(); sys.exit()
+with open("pid", "w") as file: print(os.getpid(), file=file)
+wait("ask")
+os.close(os.open("/proc/self/migrate", os.O_WRONLY | os.O_CREAT, 2))
+open("moved", "w").close()
+wait("go")
+END
+            is_stopped() {{ mover=$(pgrep -r T -P $(pgrep -n -f "^mos-warden .*pid:$p,") -x mos-mover); }}
+            is_asking() {{ [ "$(cut -d ' ' -f 1,5 /proc/$(cat pid)/syscall)" = "257 0x2" ]; }}
+            for expected in 1 0; do
+                rm -f pid ask moved go
+                mosrun -C saved/keep $python asks.py & p=$!
+                until_ok test -s pid; save $p & saver=$!
+                until_ok is_stopped; touch ask; until_ok is_asking; kill -CONT $mover
+                wait $saver; [ $? = $expected ] || fail "$(cat said)"
+                until_ok test -e moved; at_node $(cat pid) 2 || fail "it has stayed"
+                touch go; wait $p; mkdir -p saved
+            done
+            "#
+        ),
+    );
 }
 
 #[test]

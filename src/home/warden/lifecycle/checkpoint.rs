@@ -121,15 +121,18 @@ impl Warden {
     fn release_members(&mut self) {
         let gathers = |request: &mut Request| request.to == Target::Gather;
         for pid in self.tree.pids() {
+            // A released member may have begun the next checkpoint, which needs the others.
+            if self.checkpoints.is_gathering() {
+                return;
+            }
             let Some(process) = self.tree.get_mut(pid) else {
                 continue;
             };
             process.take_queued(gathers);
-            if process.take_request(gathers).is_some() {
-                process.set_seized(false);
-                self.resume_syscalls(pid);
+            if process.target() == Some(Target::Gather) {
+                // This also resumes a request that it has made meanwhile.
+                self.complete(pid, Outcome::Done);
                 self.run_queues(pid);
-                self.submit_next(pid);
             }
         }
     }
