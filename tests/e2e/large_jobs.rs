@@ -74,6 +74,31 @@ fn a_job_that_exceeds_its_home_is_saved_and_restarts_on_a_server() {
     );
 }
 
+#[test]
+fn frozen_workers_continue_before_the_checkpoint_is_flushed_and_are_stored_once() {
+    with(
+        ("MOS_FAULT", "save.rest:wait"),
+        &["-n", "2", "--no-balance"],
+        &format!(
+            r#"{PRELUDE}{HOLDERS}
+            sed -i 's/[*] 60/* 70/' holders.py
+            mosrun -C keep $python holders.py 1 >out 2>errors & p=$!
+            until_ok has_started 1; grow
+            # As on a login node.
+            echo 0 >../node-2/etc/mosix/up.joins; exec {{lock}}>etc/mosix/var/up.thaws; flock $lock
+            save $p & saver=$!
+            is_back() {{ ls keep.1.* && at_node $(cat pids) 2; }}
+            until_ok is_back; touch resume; wait $saver || fail "$(cat said)"
+            saved $p; until_ok at_node $(cat pids) 2; exec {{lock}}>&-
+            # A filesystem with reflinks has no second name.
+            cp --reflink keep.1 copy 2>/dev/null || [ $(stat -c %s keep.2) -lt 40000000 ] || fail "$(ls -l)"
+            touch go; wait $p; : >out; mosrun -R keep.2 || fail "its status"
+            [ "$(cat out)" = 1 ] || fail "$(cat out errors)"
+            "#
+        ),
+    );
+}
+
 /// The user's own freeze is not undone.
 #[test]
 fn a_new_warden_thaws_the_workers_of_an_interrupted_checkpoint() {

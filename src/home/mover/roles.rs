@@ -63,6 +63,8 @@ pub(crate) enum FromMoverExt {
     AskRoom,
     /// A process is restored only to be frozen, since home lacks the memory.
     Freezes { pid: i32, bytes: u64 },
+    /// A tree checkpoint has read all of its processes, and only its file remains to be written.
+    Resumed,
 }
 
 impl Message for FromMoverExt {

@@ -26,6 +26,7 @@ use crate::home::mover::capture::tracking;
 use crate::home::mover::frozen::FrozenProcess;
 use crate::home::mover::inject::stubs;
 use crate::home::mover::interrupted::begun::Begun;
+use crate::home::mover::roles::FromMoverExt;
 use crate::home::mover::store::park;
 use crate::home::mover::{Other, OutJob, Saving};
 use crate::image::format::{areas, home_attributes};
@@ -87,7 +88,7 @@ pub(super) fn try_save(
     tree.omissions = omissions;
     let files = DataFiles::of_tree(&tree);
     tree.stamps.extend(files.stamps()?);
-    let count = still.len();
+    let (count, has_frozen) = (still.len(), !taking.frozen.is_empty());
     // Their locks keep other movers waiting, such as those of a new warden that would thaw them.
     if goes_on {
         taking.frozen.clear();
@@ -109,6 +110,10 @@ pub(super) fn try_save(
         drop(still);
         let stood = since.elapsed().as_micros();
         log::info!("{count} processes were paused for {stood} us");
+        if has_frozen {
+            // The checkpoint is valid without a warden.
+            let _ = FromMoverExt::Resumed.send(warden);
+        }
         return finish();
     }
     finish()?;

@@ -26,6 +26,7 @@ use crate::image::store::page_file::put::Intake;
 use crate::image::{Area, Kind, Program};
 use crate::migrate::fault;
 use crate::sys::{procfs, pty, tracked};
+use crate::wire::control::After;
 use crate::wire::refusal::Refusal;
 
 /// What has been read so far.
@@ -131,6 +132,14 @@ impl Taking<'_> {
         reading: &mut Reading,
     ) -> Result<(), Refusal> {
         let frozen = self.frozen[&member.pid].clone();
+        // Others are compared with the earlier checkpoint while they run.
+        if let Some(former) = (self.former.as_mut()).filter(|_| self.saving.then == After::GoesOn) {
+            let (intake, none) = (
+                Intake::new(former.of_process(member.pid)),
+                Part::none(member.pid),
+            );
+            self.parts.insert(member.pid, Part { intake, ..none });
+        }
         frozen.with_memory(held, |held| {
             // The deputy has the mappings now, but neither the registers nor the signal actions.
             let here = self.image(member.pid, held, &reading.written)?;

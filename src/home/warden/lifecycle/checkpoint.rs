@@ -38,9 +38,7 @@ impl Warden {
             }
         }
         self.complete(pid, outcome);
-        if self.checkpoints.end_group(pid) {
-            self.release_members();
-        }
+        self.release_members(pid);
         self.retry(pid);
     }
 
@@ -118,7 +116,11 @@ impl Warden {
         Ok(())
     }
 
-    fn release_members(&mut self) {
+    /// Ends the group of `leader`, if it has one.
+    pub(super) fn release_members(&mut self, leader: Pid) {
+        if !self.checkpoints.end_group(leader) {
+            return;
+        }
         let gathers = |request: &mut Request| request.to == Target::Gather;
         for pid in self.tree.pids() {
             // A released member may have begun the next checkpoint, which needs the others.

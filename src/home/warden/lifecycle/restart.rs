@@ -22,6 +22,10 @@ impl Warden {
                 self.movers.send(id, &roles);
             }
             FromMoverExt::Restored(roles) => self.on_job_restored(id, pid, &roles),
+            FromMoverExt::Resumed => {
+                self.movers.release_others(id);
+                self.release_members(pid);
+            }
             FromMoverExt::AskRoom => {
                 let free = self.memory.room(&self.tree, pid).free;
                 self.movers.send(id, &free);

@@ -266,6 +266,13 @@ impl Movers {
         }
     }
 
+    /// From now on, the mover holds only its own process.
+    pub(crate) fn release_others(&mut self, id: MoverId) {
+        if let Some(mover) = self.running.get_mut(&id) {
+            mover.others.clear();
+        }
+    }
+
     pub fn on_result(&mut self, id: MoverId, outcome: &Outcome) -> Option<Task> {
         let mover = self.running.get_mut(&id)?;
         mover.succeeded = Some(outcome.is_done());
