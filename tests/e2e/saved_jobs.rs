@@ -214,6 +214,29 @@ fn a_job_without_a_terminal_learns_that_it_has_outgrown_its_space() {
     );
 }
 
+/// With `-N1`, each checkpoint replaces the previous one.
+#[test]
+fn a_full_disk_leaves_the_job_running_and_its_checkpoint_usable() {
+    script(&format!(
+        r#"{STEPS}
+        needs_namespaces; mkdir small; touch step1
+        unshare -Urm sh -c "mount -t tmpfs -o size=32m none small &&
+            exec mosrun --tree -C small/run -N1 sh steps.sh" >out 2>errors & p=$!
+        until_ok grep 1 out; saved $p
+        disk=/proc/$p/root$PWD/small
+        cat /dev/zero >$disk/filler 2>/dev/null; truncate -s -16K $disk/filler
+        for request in checkpoint chkexit; do
+            save $p $request && fail "it is saved"; has "No space left" said
+        done
+        [ "$(ls -A $disk | xargs)" = "filler run.1" ] || fail "$(ls -A $disk)"
+        cp $disk/run.1 small; touch step2 step3; wait $p || fail "its status"
+        [ "$(xargs <out)" = "1 2 3" ] || fail "$(cat out errors)"
+        echo 1 >out; mosrun -R small/run.1 2>errors || fail "$(cat errors)"
+        [ "$(xargs <out)" = "1 2 3" ] || fail "$(cat out errors)"
+        "#
+    ));
+}
+
 #[test]
 fn a_lack_of_space_or_namespaces_is_reported_at_the_start() {
     script(
