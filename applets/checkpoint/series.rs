@@ -184,9 +184,7 @@ impl SeriesFiles {
     /// What would keep a job of at least `size` bytes from being saved here, or restarted.
     pub fn obstacles(&self, size: u64, mosd: Mosd) -> Vec<String> {
         let (mut found, directory) = (Vec::new(), self.directory.display());
-        let status = rustix::fs::statvfs(&self.directory).ok();
-        let free = status.filter(|it| it.f_blocks > 0);
-        let free = free.map(|it| it.f_bavail.saturating_mul(it.f_frsize));
+        let free = nameless::available(&self.directory);
         if !unix::may_write(&self.directory.to_string_lossy()) {
             found.push(format!("checkpoints cannot be written to {directory}"));
         } else if let Some(free) = free.filter(|it| *it < size.max(MIN_SPACE)) {

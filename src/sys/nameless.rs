@@ -47,6 +47,12 @@ pub fn is_in_memory(dir: &Path) -> io::Result<bool> {
     Ok(facts.f_type == libc::TMPFS_MAGIC)
 }
 
+/// The bytes that an ordinary user can still write in `directory`, if its filesystem states a size.
+pub(crate) fn available(directory: &Path) -> Option<u64> {
+    let status = rustix::fs::statvfs(directory).ok()?;
+    (status.f_blocks > 0).then(|| status.f_bavail.saturating_mul(status.f_frsize))
+}
+
 /// Bytes that can still be written to the file system of this file, if it says so.
 pub fn room(file: &File) -> Option<u64> {
     // SAFETY: the kernel writes a `statvfs`, which is plain numbers, and outlives the call.

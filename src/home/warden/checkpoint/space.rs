@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::home::checkpoint::saved::unfinished::place;
 use crate::home::warden::tree::Process;
+use crate::sys::nameless;
 use crate::wire::units::bytes;
 
 /// When a job that is not sampled for another reason is first measured, and how often afterwards.
@@ -38,9 +39,8 @@ impl Space {
         let name = first.settings().checkpoint_file.as_ref();
         let name = name.filter(|_| size > self.next_size)?;
         self.next_size = size + size / 8;
-        let status = rustix::fs::statvfs(place(first.pid().0, name).parent()?).ok()?;
-        let free = status.f_bavail.saturating_mul(status.f_frsize);
-        (status.f_blocks > 0 && free < size).then(|| {
+        let free = nameless::available(place(first.pid().0, name).parent()?)?;
+        (free < size).then(|| {
             self.next_size = u64::MAX;
             format!(
                 "warning: the job has {} of memory, but only {} are free for the checkpoints {name}.*; \

@@ -6,7 +6,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use super::pipelines::{outputs_read_by, unchecked_output, visible_lineage};
-use super::programs::{arguments, is_build_tool, is_shell};
+use super::programs::{is_build_tool, is_shell};
 use super::recipes::keeps_going;
 use crate::home::warden::tree::{Tree, children_of, lineage};
 use crate::sys::ids::{Fd, Pid};
@@ -94,7 +94,8 @@ impl Command {
         pairs
             .take_while(|&(_, parent)| tree.is_alive(parent) && !runs_commands(parent))
             .find(|&(child, parent)| {
-                let is_subshell = is_shell(parent) && arguments(child) == arguments(parent);
+                let is_subshell =
+                    is_shell(parent) && procfs::arguments(child.0) == procfs::arguments(parent.0);
                 !is_subshell
                     && (!is_build_tool(parent) || keeps_going(parent, child))
                     && unchecked_output(tree, inherited, child).is_none()

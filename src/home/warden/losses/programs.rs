@@ -8,10 +8,6 @@ const SHELLS: [&str; 11] = [
     "sh", "ash", "bash", "dash", "ksh", "mksh", "yash", "zsh", "csh", "tcsh", "fish",
 ];
 
-pub(super) fn arguments(pid: Pid) -> Vec<String> {
-    procfs::arguments(pid.0)
-}
-
 /// The name of the executable. That of the process may be the name of a script.
 fn name(pid: Pid) -> String {
     let base = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
@@ -20,7 +16,7 @@ fn name(pid: Pid) -> String {
     match name.as_str() {
         // A restarted process may have mos as its executable.
         "" | "mos" | "mosrun" => procfs::comm(pid.0).unwrap_or_default(),
-        "busybox" => arguments(pid).first().map_or(name, |it| base(it)),
+        "busybox" => procfs::arguments(pid.0).first().map_or(name, |it| base(it)),
         _ => name,
     }
 }

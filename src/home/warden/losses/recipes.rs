@@ -8,9 +8,10 @@ use std::path::Path;
 
 use super::command::Command;
 use super::pipelines::captured_output;
-use super::programs::{arguments, is_build_tool, is_make, is_shell};
+use super::programs::{is_build_tool, is_make, is_shell};
 use super::watch::{Failure, Harm};
 use crate::sys::ids::Pid;
+use crate::sys::procfs;
 use crate::sys::ptrace::exit_trap::OnFailure;
 
 /// A script needs one of these words, or one of the operators, to handle a failure.
@@ -98,7 +99,7 @@ fn make_flags(recipe: Pid) -> String {
 
 fn may_handle_failure(pid: Pid) -> bool {
     let environment = environment(pid);
-    let is_bash = arguments(pid)
+    let is_bash = procfs::arguments(pid.0)
         .first()
         .is_some_and(|it| it.ends_with("bash"));
     !is_shell(pid)
@@ -107,7 +108,7 @@ fn may_handle_failure(pid: Pid) -> bool {
 }
 
 fn script(shell: Pid) -> Option<String> {
-    let arguments = arguments(shell);
+    let arguments = procfs::arguments(shell.0);
     let arguments = arguments.get(1..)?;
     let is_inline = |it: &String| it.starts_with('-') && !it.starts_with("--") && it.contains('c');
     let mut options = arguments
