@@ -8,6 +8,7 @@ const STEPS: &str = r#"
 cat >steps.sh <<'END'
 for n in 1 2 3; do until [ -e step$n ]; do sleep 0.05; done; echo $n; done
 END
+is_stopped() { mover=$(pgrep -r T -P $(pgrep -n -f "^mos-warden .*pid:$p,") -x mos-mover); }
 has() { grep -q -e "$1" $2 || fail "no '$1' in $2: $(cat $2)"; }
 "#;
 
@@ -111,7 +112,7 @@ fn a_process_that_asks_to_migrate_during_a_checkpoint_migrates_afterwards() {
     faulty(
         "save.file:stop",
         &format!(
-            r#"{PRELUDE}
+            r#"{PRELUDE}{STEPS}
             cat >asks.py <<'END'
 import os, sys, time
 def wait(name):
@@ -123,7 +124,6 @@ os.close(os.open("/proc/self/migrate", os.O_WRONLY | os.O_CREAT, 2))
 open("moved", "w").close()
 wait("go")
 END
-            is_stopped() {{ mover=$(pgrep -r T -P $(pgrep -n -f "^mos-warden .*pid:$p,") -x mos-mover); }}
             is_asking() {{ [ "$(cut -d ' ' -f 1,5 /proc/$(cat pid)/syscall)" = "257 0x2" ]; }}
             for expected in 1 0; do
                 rm -f pid ask moved go
@@ -134,6 +134,29 @@ END
                 until_ok test -e moved; at_node $(cat pid) 2 || fail "it has stayed"
                 touch go; wait $p; mkdir -p saved
             done
+            "#
+        ),
+    );
+}
+
+/// One makes itself known to the warden, as the template of a pool's workers does.
+#[test]
+fn an_orphan_that_appears_during_a_checkpoint_is_saved_or_reported() {
+    faulty(
+        "save.file:stop",
+        &format!(
+            r#"{PRELUDE}{STEPS}
+            sed -i '1i true 2>/dev/null </proc/self/nmigs' steps.sh
+            mosrun --tree -C keep sh -c 'echo 0; until [ -e fork ]; do sleep 0.05; done
+                (sh steps.sh &); (sleep 100 & echo $! >unknown); touch forked
+                until grep -q 3 out; do sleep 0.05; done' >out 2>errors & p=$!
+            until_ok grep 0 out; save $p chkexit & saver=$!
+            until_ok is_stopped; touch step1 fork; until_ok test -e forked; until_ok grep 1 out
+            kill -CONT $mover; wait $saver || fail "$(cat said)"; wait $p
+            kill $(cat unknown); has "omits orphaned process $(cat unknown)," errors
+            mosrun -I keep.1 >said 2>&1; has " sh steps.sh" said
+            touch step2 step3; mosrun -R keep.1 || fail "its status"
+            [ "$(xargs <out)" = "0 1 2 3" ] || fail "$(cat out)"
             "#
         ),
     );

@@ -65,6 +65,8 @@ pub(crate) enum FromMoverExt {
     Freezes { pid: i32, bytes: u64 },
     /// A tree checkpoint has read all of its processes, and only its file remains to be written.
     Resumed,
+    /// The reply is the pids that now belong to a tree checkpoint, besides that of its top process.
+    AskMembers,
 }
 
 impl Message for FromMoverExt {

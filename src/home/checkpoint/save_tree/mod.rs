@@ -2,7 +2,7 @@
 
 mod reading;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
@@ -26,7 +26,7 @@ use crate::home::mover::capture::tracking;
 use crate::home::mover::frozen::FrozenProcess;
 use crate::home::mover::inject::stubs;
 use crate::home::mover::interrupted::begun::Begun;
-use crate::home::mover::roles::FromMoverExt;
+use crate::home::mover::roles::{FromMoverExt, MAX_MESSAGE_LEN};
 use crate::home::mover::store::park;
 use crate::home::mover::{Other, OutJob, Saving};
 use crate::image::format::{areas, home_attributes};
@@ -38,6 +38,7 @@ use crate::sys::errno::gone;
 use crate::sys::{connections, procfs, room, tracked, unix};
 use crate::wire::client::Welcome;
 use crate::wire::control::{After, Frozen};
+use crate::wire::frame::read_frame;
 use crate::wire::refusal::Refusal;
 
 /// How long it is tried to have all of them stand still: one may be making a process, or in a call that does not end at once.
@@ -66,6 +67,7 @@ pub(super) fn try_save(
         job,
         saving,
         others,
+        members: others.iter().map(|it| it.pid).collect(),
         here: *welcome,
         record,
         parts: BTreeMap::new(),
@@ -73,12 +75,11 @@ pub(super) fn try_save(
         former: save::before(job.pid, &saving.settings).and_then(|path| Former::find(&path)),
     };
     let mut omissions = Omissions::of(&taking.family());
-    omissions.add_unknown_orphans(&taking.family(), job.filters);
     let goes_on = saving.then == After::GoesOn;
     if goes_on {
         taking.write_early(warden)?;
     }
-    let mut still = taking.stop(warden)?;
+    let mut still = taking.stop(warden, &mut omissions)?;
     let since = Instant::now();
     let pids = still.keys().copied().collect();
     super::input::check(&pids, saving)?;
@@ -143,6 +144,8 @@ struct Taking<'a> {
     job: &'a OutJob,
     saving: &'a Saving,
     others: &'a [Other],
+    /// The pids of `others`, and of the orphans that have appeared since.
+    members: BTreeSet<i32>,
     here: Welcome,
     record: Record,
     /// Of those that have memory there already.
@@ -198,7 +201,7 @@ impl<'a> Taking<'a> {
 
     /// All of them, parents before their children.
     fn family(&self) -> Vec<i32> {
-        family(self.job.pid, self.others.iter().map(|it| it.pid).collect())
+        family(self.job.pid, self.members.clone())
     }
 
     /// Writes most of the memory of the large ones while they run.
@@ -252,7 +255,11 @@ impl<'a> Taking<'a> {
     }
 
     /// Has all of them stand still at an instant at which the kernel shows all that they have sent each other, if one comes soon.
-    fn stop(&mut self, warden: &mut UnixStream) -> Result<BTreeMap<i32, Paused>, Refusal> {
+    fn stop(
+        &mut self,
+        warden: &mut UnixStream,
+        omissions: &mut Omissions,
+    ) -> Result<BTreeMap<i32, Paused>, Refusal> {
         let (mut first_pass, mut still, mut time) = (None, BTreeMap::new(), A_MOMENT);
         loop {
             self.stop_the_rest(&mut still, warden)?;
@@ -265,7 +272,10 @@ impl<'a> Taking<'a> {
             if takers.is_empty()
                 || first_pass.get_or_insert_with(Instant::now).elapsed() >= PATIENCE
             {
-                break;
+                match self.find_orphans(warden, omissions)? {
+                    true => continue,
+                    false => break,
+                }
             }
             still.retain(|pid, _| !takers.contains(pid));
             std::thread::sleep(time);
@@ -276,6 +286,26 @@ impl<'a> Taking<'a> {
             true => Ok(still),
             false => Err(gone().into()),
         }
+    }
+
+    /// Call when all are stopped. Returns whether the warden knows further processes, which are members
+    /// from now on. Otherwise adds the orphans that it does not know to the `omissions`.
+    fn find_orphans(
+        &mut self,
+        warden: &mut UnixStream,
+        omissions: &mut Omissions,
+    ) -> io::Result<bool> {
+        // In this order, one that the warden learns of meanwhile is not missed by both.
+        let (family, mut with_unknown) = (self.family(), omissions.clone());
+        with_unknown.add_unknown_orphans(&family, self.job.filters);
+        FromMoverExt::AskMembers.send(warden)?;
+        let mut new: Vec<i32> = read_frame(warden, MAX_MESSAGE_LEN)?;
+        new.retain(|pid| !family.contains(pid) && tracked::alive(*pid));
+        if new.is_empty() {
+            *omissions = with_unknown;
+        }
+        self.members.extend(&new);
+        Ok(!new.is_empty())
     }
 
     /// Parents first, so that there are no more soon. Who cannot be stopped now is let run on for a moment.

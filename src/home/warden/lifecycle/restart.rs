@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use crate::home::mover::roles::{FromMoverExt, Role, Roles};
 use crate::home::warden::Warden;
+use crate::home::warden::checkpoint::members;
 use crate::home::warden::checkpoint::thaws::{Stage, Thaw};
 use crate::home::warden::migration::MoverId;
 use crate::home::warden::tree::Process;
@@ -25,6 +26,10 @@ impl Warden {
             FromMoverExt::Resumed => {
                 self.movers.release_others(id);
                 self.release_members(pid);
+            }
+            FromMoverExt::AskMembers => {
+                self.refresh();
+                self.movers.send(id, &members(&self.tree, pid));
             }
             FromMoverExt::AskRoom => {
                 let free = self.memory.room(&self.tree, pid).free;
