@@ -1,12 +1,14 @@
 //! `mos up --save` and `--continue` on a running cluster. `up` has the test with temporary ones.
 
-use crate::support::fixtures::trees::script;
+use crate::support::fixtures::trees::{PRELUDE, script};
+use crate::support::scripts::faulty;
 
 /// A job that prints a line for each of the files `step1` to `step3`.
 const STEPS: &str = r#"
 cat >steps.sh <<'END'
 for n in 1 2 3; do until [ -e step$n ]; do sleep 0.05; done; echo $n; done
 END
+is_stopped() { mover=$(pgrep -r T -P $(pgrep -n -f "^mos-warden .*pid:$p,") -x mos-mover); }
 has() { grep -q -e "$1" $2 || fail "no '$1' in $2: $(cat $2)"; }
 "#;
 
@@ -52,6 +54,37 @@ fn a_job_continues_if_it_cannot_be_saved() {
     ));
 }
 
+/// The job's own lines look like those of mos.
+#[test]
+fn a_restart_neither_removes_nor_overlooks_later_output() {
+    script(&format!(
+        r#"{STEPS}
+        cat >alone.py <<'END'
+import os, time
+for n in "123":
+    while not os.path.exists("step" + n): time.sleep(0.05)
+    print(n, flush=True)
+END
+        for job in "sh steps.sh" "$python alone.py"; do
+            rm -f step? run.*; touch step1
+            mos up -C run --save-on-term -- -L $job >log 2>&1 & p=$!
+            until_ok grep -x 1 log; kill $p; wait $p; has "to continue it" log
+            cp -p log stopped; cp .run.stopped record
+            echo "mos up: a line of the user" >>log; cp log changed
+            mos up --continue run 2>said & p=$!
+            until_ok grep "log. was modified after the checkpoint" said
+            cmp log changed || fail "$(cat log)"
+            mos up --save run >said 2>&1 || fail "$(cat said)"; wait $p; rm -f run.2*
+            cp -p stopped log; cp record .run.stopped; touch step2 step3; seq 2 3 >>stopped
+            mos up --continue run 2>said || fail "$(cat said)"
+            grep "after the checkpoint" said && fail "the messages of mos count as output"
+            cmp log stopped || fail "$(cat log)"
+            [ ! -e .run.stopped ] || fail "the record is left"
+        done
+        "#
+    ));
+}
+
 /// A directory with the name of an earlier checkpoint cannot be removed, which is the last step of a save.
 #[test]
 fn a_save_that_fails_after_naming_its_file_is_a_failure() {
@@ -71,6 +104,62 @@ fn a_save_that_fails_after_naming_its_file_is_a_failure() {
         mos up -C run -- false 2>said; [ ! -e .run.done ] || fail "a new command counts as finished"
         "#
     ));
+}
+
+/// The first checkpoint is refused, because its directory is missing.
+#[test]
+fn a_process_that_asks_to_migrate_during_a_checkpoint_migrates_afterwards() {
+    faulty(
+        "save.file:stop",
+        &format!(
+            r#"{PRELUDE}{STEPS}
+            cat >asks.py <<'END'
+import os, sys, time
+def wait(name):
+    while not os.path.exists(name): time.sleep(0.02)
+if os.fork(): os.wait(); sys.exit()
+with open("pid", "w") as file: print(os.getpid(), file=file)
+wait("ask")
+os.close(os.open("/proc/self/migrate", os.O_WRONLY | os.O_CREAT, 2))
+open("moved", "w").close()
+wait("go")
+END
+            is_asking() {{ [ "$(cut -d ' ' -f 1,5 /proc/$(cat pid)/syscall)" = "257 0x2" ]; }}
+            for expected in 1 0; do
+                rm -f pid ask moved go
+                mosrun -C saved/keep $python asks.py & p=$!
+                until_ok test -s pid; save $p & saver=$!
+                until_ok is_stopped; touch ask; until_ok is_asking; kill -CONT $mover
+                wait $saver; [ $? = $expected ] || fail "$(cat said)"
+                until_ok test -e moved; at_node $(cat pid) 2 || fail "it has stayed"
+                touch go; wait $p; mkdir -p saved
+            done
+            "#
+        ),
+    );
+}
+
+/// One makes itself known to the warden, as the template of a pool's workers does.
+#[test]
+fn an_orphan_that_appears_during_a_checkpoint_is_saved_or_reported() {
+    faulty(
+        "save.file:stop",
+        &format!(
+            r#"{PRELUDE}{STEPS}
+            sed -i '1i true 2>/dev/null </proc/self/nmigs' steps.sh
+            mosrun --tree -C keep sh -c 'echo 0; until [ -e fork ]; do sleep 0.05; done
+                (sh steps.sh &); (sleep 100 & echo $! >unknown); touch forked
+                until grep -q 3 out; do sleep 0.05; done' >out 2>errors & p=$!
+            until_ok grep 0 out; save $p chkexit & saver=$!
+            until_ok is_stopped; touch step1 fork; until_ok test -e forked; until_ok grep 1 out
+            kill -CONT $mover; wait $saver || fail "$(cat said)"; wait $p
+            kill $(cat unknown); has "omits orphaned process $(cat unknown)," errors
+            mosrun -I keep.1 >said 2>&1; has " sh steps.sh" said
+            touch step2 step3; mosrun -R keep.1 || fail "its status"
+            [ "$(xargs <out)" = "0 1 2 3" ] || fail "$(cat out)"
+            "#
+        ),
+    );
 }
 
 #[test]
@@ -148,6 +237,29 @@ fn a_job_without_a_terminal_learns_that_it_has_outgrown_its_space() {
     );
 }
 
+/// With `-N1`, each checkpoint replaces the previous one.
+#[test]
+fn a_full_disk_leaves_the_job_running_and_its_checkpoint_usable() {
+    script(&format!(
+        r#"{STEPS}
+        needs_namespaces; mkdir small; touch step1
+        unshare -Urm sh -c "mount -t tmpfs -o size=32m none small &&
+            exec mosrun --tree -C small/run -N1 sh steps.sh" >out 2>errors & p=$!
+        until_ok grep 1 out; saved $p
+        disk=/proc/$p/root$PWD/small
+        cat /dev/zero >$disk/filler 2>/dev/null; truncate -s -16K $disk/filler
+        for request in checkpoint chkexit; do
+            save $p $request && fail "it is saved"; has "No space left" said
+        done
+        [ "$(ls -A $disk | xargs)" = "filler run.1" ] || fail "$(ls -A $disk)"
+        cp $disk/run.1 small; touch step2 step3; wait $p || fail "its status"
+        [ "$(xargs <out)" = "1 2 3" ] || fail "$(cat out errors)"
+        echo 1 >out; mosrun -R small/run.1 2>errors || fail "$(cat errors)"
+        [ "$(xargs <out)" = "1 2 3" ] || fail "$(cat out errors)"
+        "#
+    ));
+}
+
 #[test]
 fn a_lack_of_space_or_namespaces_is_reported_at_the_start() {
     script(
@@ -182,6 +294,34 @@ END
         until_ok test -s mark; saved $p chkexit; wait $p
         rm -r $(cat mark); touch go; mosrun -R keep.1; rm -rf $(cat mark)
         [ "$(cat out)" = "True data" ] || fail "$(cat out)"
+        "#,
+    );
+}
+
+#[test]
+fn other_closed_files_in_dev_shm_are_reported() {
+    script(
+        r#"
+        directory=$(mktemp -d /dev/shm/scratchXXXXXX); touch $directory/older
+        cat >shm.py <<'END'
+import os, sys, time
+with open(sys.argv[1], "w") as file: file.write("data")
+open("mark", "w").close()
+while not os.path.exists("go"): time.sleep(0.02)
+END
+        is_named() { grep -q "omits the closed file .$directory/made., " $1 || fail "$1: $(cat $1)"; }
+        # The start time of a process is rounded down.
+        until_ok $python -c "import os, time; assert time.time() > os.stat('$directory/older').st_ctime + 0.05"
+        for kind in "" --tree; do
+            rm -f mark go keep.*
+            mosrun $kind -C keep $python shm.py $directory/made 2>>errors$kind & p=$!
+            until_ok test -e mark; saved $p chkexit; wait $p; is_named errors$kind
+            mosrun -R keep.1 2>restart & p=$!
+            until_ok grep omits restart; is_named restart; until_ok known $p
+            saved $p chkexit; wait $p
+            touch go; mosrun -R keep.2 2>restart || fail "$(cat restart)"; is_named restart
+        done
+        rm -r $directory
         "#,
     );
 }

@@ -19,6 +19,8 @@ pub(crate) struct Roles {
     pub has_workers: bool,
     /// It was not given `--no-survive` as well.
     pub is_protected: bool,
+    /// When the job was first started, in nanoseconds since 1970. A warden knows it only after a restart.
+    pub began_ns: i64,
     pub processes: Vec<Role>,
 }
 
@@ -61,6 +63,10 @@ pub(crate) enum FromMoverExt {
     AskRoom,
     /// A process is restored only to be frozen, since home lacks the memory.
     Freezes { pid: i32, bytes: u64 },
+    /// A tree checkpoint has read all of its processes, and only its file remains to be written.
+    Resumed,
+    /// The reply is the pids that now belong to a tree checkpoint, besides that of its top process.
+    AskMembers,
 }
 
 impl Message for FromMoverExt {

@@ -12,6 +12,7 @@ use crate::home::checkpoint::saved::data_files::DataFiles;
 use crate::home::checkpoint::saved::omissions::Omissions;
 use crate::home::checkpoint::saved::tree::catalogue::Catalogue;
 use crate::home::checkpoint::saved::tree::{Member, Tree, restorable};
+use crate::home::checkpoint::saved::unfinished::place;
 use crate::home::checkpoint::sharing::{is_shared, written_files};
 use crate::home::interface::Settings;
 use crate::home::mover::Other;
@@ -25,6 +26,7 @@ use crate::image::store::page_file::put::Intake;
 use crate::image::{Area, Kind, Program};
 use crate::migrate::fault;
 use crate::sys::{procfs, pty, tracked};
+use crate::wire::control::After;
 use crate::wire::refusal::Refusal;
 
 /// What has been read so far.
@@ -69,6 +71,11 @@ impl Taking<'_> {
         let mut catalogue = reading.catalogue;
         catalogue.check_views()?;
         catalogue.add_closed_memory_files(&Vec::from_iter(members.iter().map(|it| it.pid)));
+        omissions.add_memory_files(
+            &place(self.job.pid, &self.saving.file),
+            self.record.job.roles.began_ns,
+            &|_, file| catalogue.known(file).is_some(),
+        );
         fault::point("save.read")?;
         let mut tree = catalogue.tree(members)?;
         let mut warnings = Vec::from_iter(warning.or(restorable::descriptor_shortage(&tree)));
@@ -125,6 +132,14 @@ impl Taking<'_> {
         reading: &mut Reading,
     ) -> Result<(), Refusal> {
         let frozen = self.frozen[&member.pid].clone();
+        // Others are compared with the earlier checkpoint while they run.
+        if let Some(former) = (self.former.as_mut()).filter(|_| self.saving.then == After::GoesOn) {
+            let (intake, none) = (
+                Intake::new(former.of_process(member.pid)),
+                Part::none(member.pid),
+            );
+            self.parts.insert(member.pid, Part { intake, ..none });
+        }
         frozen.with_memory(held, |held| {
             // The deputy has the mappings now, but neither the registers nor the signal actions.
             let here = self.image(member.pid, held, &reading.written)?;

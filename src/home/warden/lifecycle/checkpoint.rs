@@ -38,9 +38,7 @@ impl Warden {
             }
         }
         self.complete(pid, outcome);
-        if self.checkpoints.end_group(pid) {
-            self.release_members();
-        }
+        self.release_members(pid);
         self.retry(pid);
     }
 
@@ -118,18 +116,25 @@ impl Warden {
         Ok(())
     }
 
-    fn release_members(&mut self) {
+    /// Ends the group of `leader`, if it has one.
+    pub(super) fn release_members(&mut self, leader: Pid) {
+        if !self.checkpoints.end_group(leader) {
+            return;
+        }
         let gathers = |request: &mut Request| request.to == Target::Gather;
         for pid in self.tree.pids() {
+            // A released member may have begun the next checkpoint, which needs the others.
+            if self.checkpoints.is_gathering() {
+                return;
+            }
             let Some(process) = self.tree.get_mut(pid) else {
                 continue;
             };
             process.take_queued(gathers);
-            if process.take_request(gathers).is_some() {
-                process.set_seized(false);
-                self.resume_syscalls(pid);
+            if process.target() == Some(Target::Gather) {
+                // This also resumes a request that it has made meanwhile.
+                self.complete(pid, Outcome::Done);
                 self.run_queues(pid);
-                self.submit_next(pid);
             }
         }
     }

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use crate::home::mover::roles::{FromMoverExt, Role, Roles};
 use crate::home::warden::Warden;
+use crate::home::warden::checkpoint::members;
 use crate::home::warden::checkpoint::thaws::{Stage, Thaw};
 use crate::home::warden::migration::MoverId;
 use crate::home::warden::tree::Process;
@@ -16,18 +17,27 @@ impl Warden {
                 let roles = Roles {
                     has_workers: self.placement.expects_workers() || self.survivors.is_implied(),
                     is_protected: self.survivors.is_implied(),
+                    began_ns: self.checkpoints.restarts.began_ns,
                     processes: self.tree.iter().map(|it| self.role(it)).collect(),
                 };
                 self.movers.send(id, &roles);
             }
             FromMoverExt::Restored(roles) => self.on_job_restored(id, pid, &roles),
+            FromMoverExt::Resumed => {
+                self.movers.release_others(id);
+                self.release_members(pid);
+            }
+            FromMoverExt::AskMembers => {
+                self.refresh();
+                self.movers.send(id, &members(&self.tree, pid));
+            }
             FromMoverExt::AskRoom => {
                 let free = self.memory.room(&self.tree, pid).free;
                 self.movers.send(id, &free);
             }
             FromMoverExt::Freezes { pid, bytes } => {
-                let (stage, node) = (Stage::Waiting, None);
-                (self.checkpoints.thaws.all).insert(Pid(pid), Thaw { stage, bytes, node });
+                let (stage, node) = (Stage::Restoring, None);
+                (self.checkpoints.thaws).insert(Pid(pid), Thaw { stage, bytes, node });
             }
         }
     }
@@ -55,12 +65,14 @@ impl Warden {
             sampler.expect_workers();
         }
         self.placement.on_restart();
+        self.checkpoints.restarts.began_ns = roles.began_ns;
         for Pid(pid) in self.checkpoints.restarts.finish(mover) {
             let role = saved.get(&pid).copied().unwrap_or(Role {
                 pid,
                 ..Role::default()
             });
             self.tree.update(Pid(pid), Process::refresh_frozen);
+            self.checkpoints.thaws.set_stage(Pid(pid), Stage::Waiting);
             self.pools.workers.restore(&role);
             sampler.iter().for_each(|it| it.on_restored(&role));
             if role.is_worker || role.has_migrated {
