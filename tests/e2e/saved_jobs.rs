@@ -85,6 +85,34 @@ END
     ));
 }
 
+/// The first checkpoint has a frozen member, so it releases its members before it is complete.
+#[test]
+fn a_queued_checkpoint_keeps_its_members_and_their_requests() {
+    faulty(
+        "save.file:wait,save.written:stop",
+        &format!(
+            r#"{PRELUDE}{STEPS}
+            cat >child.py <<'END'
+import os, sys, time
+if os.fork(): os.wait(); sys.exit()
+with open("pid", "w") as file: print(os.getpid(), file=file)
+while not os.path.exists("go"): time.sleep(0.02)
+open("thawed", "w").close()
+END
+            touch resume; mosrun -C keep $python child.py & p=$!
+            until_ok test -s pid; move $(cat pid) freeze
+            save $p & saver=$!
+            until_ok is_stopped; rm resume; mosmigrate $p checkpoint; known $p
+            kill -CONT $mover; wait $saver || fail "$(cat said)"
+            until_ok pgrep -P $(pgrep -n -f "^mos-warden .*pid:$p,") -x mos-mover
+            mosmigrate $(cat pid) continue; known $p; touch resume
+            until_ok is_stopped; kill -CONT $mover; until_ok test -e keep.2
+            touch go; until_ok test -e thawed; wait $p
+            "#
+        ),
+    );
+}
+
 /// A directory with the name of an earlier checkpoint cannot be removed, which is the last step of a save.
 #[test]
 fn a_save_that_fails_after_naming_its_file_is_a_failure() {

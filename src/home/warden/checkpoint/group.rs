@@ -56,6 +56,10 @@ impl Checkpoints {
         Some((group.leader, group.then))
     }
 
+    pub(crate) fn leads_group(&self, pid: Pid) -> bool {
+        self.group.as_ref().is_some_and(|it| it.leader == pid)
+    }
+
     /// Returns whether `leader` had a group.
     pub fn end_group(&mut self, leader: Pid) -> bool {
         self.group.take_if(|group| group.leader == leader).is_some()

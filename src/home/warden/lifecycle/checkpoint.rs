@@ -37,8 +37,12 @@ impl Warden {
                 process.settings_mut().checkpoints += 1;
             }
         }
+        // If the mover has released the members already, a queued request may now begin another group.
+        let has_group = self.checkpoints.leads_group(pid);
         self.complete(pid, outcome);
-        self.release_members(pid);
+        if has_group {
+            self.release_members(pid);
+        }
         self.retry(pid);
     }
 
