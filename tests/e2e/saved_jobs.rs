@@ -191,6 +191,31 @@ fn an_orphan_that_appears_during_a_checkpoint_is_saved_or_reported() {
 }
 
 #[test]
+fn an_orphan_that_appears_during_a_checkpoint_migrates_only_afterwards() {
+    faulty(
+        "save.file:stop,save.image:wait",
+        &format!(
+            r#"{PRELUDE}{STEPS}
+            cat >orphan.py <<'END'
+import os, time
+with open("pid", "w") as file: print(os.getpid(), file=file)
+while not os.path.exists("go"): time.sleep(0.02)
+END
+            echo "true 2>/dev/null </proc/self/nmigs; exec $python orphan.py" >orphan.sh
+            mosrun --tree -C keep sh -c "echo 0; until [ -e fork ]; do sleep 0.05; done
+                (sh orphan.sh &); touch forked; until [ -e go ]; do sleep 0.05; done" >out & p=$!
+            until_ok grep 0 out; save $p & saver=$!
+            until_ok is_stopped; touch fork; until_ok test -e forked -a -s pid
+            kill -CONT $mover; until_ok at_node $(cat pid) leaving
+            mosmigrate $(cat pid) 2; known $p
+            touch resume; wait $saver || fail "$(cat said)"
+            until_ok at_node $(cat pid) 2; touch go; wait $p
+            "#
+        ),
+    );
+}
+
+#[test]
 fn a_job_with_unread_input_is_not_stopped() {
     script(&format!(
         r#"{STEPS}

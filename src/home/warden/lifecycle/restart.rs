@@ -7,8 +7,9 @@ use crate::home::warden::Warden;
 use crate::home::warden::checkpoint::members;
 use crate::home::warden::checkpoint::thaws::{Stage, Thaw};
 use crate::home::warden::migration::MoverId;
-use crate::home::warden::tree::Process;
+use crate::home::warden::tree::{Process, Request};
 use crate::sys::ids::Pid;
+use crate::wire::control::Target;
 
 impl Warden {
     pub(super) fn on_mover_extension(&mut self, id: MoverId, pid: Pid, message: FromMoverExt) {
@@ -29,7 +30,9 @@ impl Warden {
             }
             FromMoverExt::AskMembers => {
                 self.refresh();
-                self.movers.send(id, &members(&self.tree, pid));
+                let all = members(&self.tree, pid);
+                all.iter().for_each(|it| self.hold_late_member(id, *it));
+                self.movers.send(id, &all);
             }
             FromMoverExt::AskRoom => {
                 let free = self.memory.room(&self.tree, pid).free;
@@ -39,6 +42,17 @@ impl Warden {
                 let (stage, node) = (Stage::Restoring, None);
                 (self.checkpoints.thaws).insert(Pid(pid), Thaw { stage, bytes, node });
             }
+        }
+    }
+
+    /// Keeps an orphan that has appeared during a checkpoint at home, like the other members.
+    /// The mover cannot stop one that is already migrating.
+    fn hold_late_member(&mut self, mover: MoverId, pid: Pid) {
+        let is_idle = |it: &Process| it.is_home() && !it.is_native() && !it.has_request();
+        if self.tree.is(pid, is_idle) {
+            self.movers.extend(mover, pid);
+            // Its later requests wait behind this one, which ends with the group.
+            self.submit(pid, Request::queued(Target::Gather));
         }
     }
 
