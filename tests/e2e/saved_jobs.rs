@@ -379,6 +379,29 @@ END
     );
 }
 
+#[test]
+fn closed_files_in_dev_shm_neither_disturb_nor_delay_a_job_that_continues() {
+    script(
+        r#"
+        directory=$(mktemp -d /dev/shm/scratchXXXXXX)
+        lists() { mosrun -I $1 2>&1 | grep -q "$2"; }
+        for kind in "" --tree; do
+            rm -f keep.* $directory/*
+            mosrun $kind -C keep sleep 100 2>errors & p=$!
+            until_ok grep -x sleep /proc/$p/comm; touch $directory/other; saved $p
+            lists keep.1 "omits the closed file .*$directory/other" || fail "it is not stored"
+            lists keep.1 "were examined" && fail "the search is incomplete"
+            (cd $directory; touch $(seq 5000)); saved $p
+            lists keep.2 "only 5000 entries were examined" || fail "the search is not limited"
+            [ ! -s errors ] || fail "$(cat errors)"
+            saved $p chkexit; wait $p
+            lists keep.3 "and 5000 more" && ! lists keep.3 "were examined" || fail "$(cat errors)"
+        done
+        rm -r $directory
+        "#,
+    );
+}
+
 /// The checkpoint is edited so that it names another vDSO.
 #[test]
 fn a_job_migrates_and_is_saved_again_under_another_kernel() {

@@ -218,12 +218,17 @@ impl<'a> Checkpoint<'a> {
     }
 
     fn record_files(&mut self, head: &mut Head, program: &Program) -> Result<(), Refusal> {
+        let (mut shown, exits) = (head.omissions.clone(), self.record.job.has_exited);
         head.omissions.add_memory_files(
             &place(head.pid, &self.saving.file),
             self.record.job.roles.began_ns,
+            exits,
             &|path, _| head.files.iter().any(|it| path.as_os_str() == &*it.path),
         );
-        report_omissions(head, &channel_fds(program), self.saving)?;
+        if exits {
+            shown = head.omissions.clone();
+        }
+        report_omissions(head, &shown, &channel_fds(program), self.saving)?;
         self.record
             .add_unlinked(head)
             .map_err(file_error(self.saving))?;
@@ -278,12 +283,17 @@ fn stamp_copies(head: &mut Head) -> io::Result<()> {
 
 /// Prints the warnings unless the checkpoint is refused. That changes the job's standard error, so
 /// the open files other than `ours` are recorded again.
-fn report_omissions(head: &mut Head, ours: &[i32], saving: &Saving) -> io::Result<()> {
-    if head.omissions.warnings().next().is_none() {
+fn report_omissions(
+    head: &mut Head,
+    shown: &Omissions,
+    ours: &[i32],
+    saving: &Saving,
+) -> io::Result<()> {
+    if shown.warnings().next().is_none() {
         return Ok(());
     }
     head.data_files().stamps()?;
-    head.omissions.report(head.pid);
+    shown.report(head.pid);
     head.files = files::of(head.pid, ours, &saving.inherited)?;
     if let Some(private) = &saving.private {
         private.list(head.pid, &mut head.files)?;

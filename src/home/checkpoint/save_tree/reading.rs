@@ -71,15 +71,17 @@ impl Taking<'_> {
         let mut catalogue = reading.catalogue;
         catalogue.check_views()?;
         catalogue.add_closed_memory_files(&Vec::from_iter(members.iter().map(|it| it.pid)));
+        let (certain, exits) = (omissions.clone(), self.record.job.has_exited);
         omissions.add_memory_files(
             &place(self.job.pid, &self.saving.file),
             self.record.job.roles.began_ns,
+            exits,
             &|_, file| catalogue.known(file).is_some(),
         );
         fault::point("save.read")?;
         let mut tree = catalogue.tree(members)?;
         let mut warnings = Vec::from_iter(warning.or(restorable::descriptor_shortage(&tree)));
-        warnings.extend(omissions.warnings());
+        warnings.extend(if exits { omissions } else { &certain }.warnings());
         if !warnings.is_empty() {
             // This is the last check that can refuse the job.
             DataFiles::of_tree(&tree).stamps()?;
