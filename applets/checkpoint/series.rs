@@ -16,7 +16,6 @@ use crate::wire::units::bytes;
 
 pub(crate) use crate::home::checkpoint::restart::examine::Mosd;
 pub(crate) use crate::home::saved::job::UNFINISHED;
-pub(crate) use crate::home::saved::messages::VARIABLE as AFTER_MESSAGES;
 
 /// Less is too little for an interpreter and its libraries.
 const MIN_SPACE: u64 = 16 << 20;
@@ -68,9 +67,9 @@ impl SeriesFiles {
         self.directory.join(format!(".{}.done", self.name))
     }
 
-    /// Describes the job's standard error as it was when `mos up` had stopped the job.
+    /// Describes the standard error of `mos up` as it was when that had stopped the job.
     pub fn stopped_file(&self) -> PathBuf {
-        self.directory.join(format!(".{}.stopped", self.name))
+        messages::record_file(&self.directory, &self.name)
     }
 
     /// Call when the job has exited after `checkpoint`, and the last message has been printed.
@@ -247,7 +246,7 @@ impl Restart {
         name.as_deref().map(SeriesFiles::named).transpose()
     }
 
-    /// Whether the job's standard error has grown only between its exit and that of its `mos up`.
+    /// Whether the caller's standard error is a file of the job that has since grown only by messages of `mos up`.
     pub fn has_only_messages(&self, series: &SeriesFiles) -> bool {
         let recorded = fs::read_to_string(series.stopped_file());
         recorded.is_ok_and(|it| Some(it) == self.checkpoint.messages_state())

@@ -20,7 +20,7 @@ use super::protocol::Request;
 use super::saving::Saving;
 use super::setup::{self, Node, Options};
 use super::slurm::{self, Allocation};
-use crate::applets::checkpoint::series::{AFTER_MESSAGES, Mosd};
+use crate::applets::checkpoint::series::Mosd;
 use crate::applets::common::{announce, fail};
 use crate::applets::{mosrun, workers};
 use crate::config::Paths;
@@ -173,7 +173,7 @@ pub fn execute(
     mut on_signal: impl FnMut(),
 ) -> io::Result<ExitStatus> {
     let mut mosrun = mosrun(paths);
-    mosrun.envs(job.keeps_messages.then_some((AFTER_MESSAGES, "1")));
+    job.saving.iter().for_each(|it| it.before_start());
     spawn::with_signal_mask(&mut mosrun, signals.before());
     with_initial_dispositions(&mut mosrun);
     spawn::dies_with_us(&mut mosrun, SIGKILL);

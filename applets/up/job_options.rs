@@ -64,8 +64,6 @@ pub struct Job {
     pub words: Vec<OsString>,
     pub is_restart: bool,
     pub is_portable: bool,
-    /// See [`Prepared::keeps_messages`].
-    pub keeps_messages: bool,
     pub saving: Option<Arc<Saving>>,
     _claim: Option<Claim>,
 }
@@ -111,7 +109,6 @@ impl Request {
             restart,
             saving,
             claim,
-            keeps_messages,
         } = self.checkpoints.prepare(mosd)?;
         let mut words = self.words.clone();
         if let Some(restart) = &restart
@@ -130,7 +127,6 @@ impl Request {
             is_restart: restart.is_some(),
             saving: saving.map(Arc::new),
             _claim: claim,
-            keeps_messages,
             words,
         })
     }

@@ -85,6 +85,42 @@ END
     ));
 }
 
+/// While it is saved, the shell has the file only on other descriptors than 1 and 2.
+#[test]
+fn every_restart_continues_after_the_messages_of_mos_up() {
+    script(
+        r#"
+        echo 'echo 1; mosmigrate --wait $$ chkexit >/dev/null 2>&1; echo 2' >tree.sh
+        cat >alone.py <<'END'
+import os, time
+print(1, flush=True)
+while not os.path.exists("go"): time.sleep(0.02)
+print(2)
+END
+        is_clean() { cmp out expected && ! grep "the checkpoint" said || fail "$1: $(cat out said)"; }
+        stop() {
+            rm -f go run.* .run.*; mos up -C run --save-on-term -- -L "$@" >out 2>&1 & p=$!
+            [ $1 = sh ] || { until_ok grep -x 1 out; kill $p; }
+            wait $p; grep -q "the job is saved" out || fail "$(cat out)"
+            touch go; { cat out; echo 2; } >expected
+        }
+        stop sh tree.sh; mosrun -R run.1 2>said; is_clean "mosrun -R"
+        mosrun -R run.1 2>said; grep -q "was modified after" said || fail "the job's output is overlooked"
+        stop sh tree.sh; mos up --continue run 2>said; is_clean --continue
+        stop $python alone.py; mosrun -R run.1 2>said; is_clean "a single process"
+
+        stop $python alone.py; sed '$d' out >other; mosrun -R run.1 -O 1=other 2>said
+        grep -v "the job is saved" expected | cmp - other || fail "-O: $(cat other said)"
+
+        stop $python alone.py; mos up --continue run >>out 2>&1
+        grep -q "continuing from" out && [ "$(tail -n 1 out)" = 2 ] && ! grep "the checkpoint" out || fail "$(cat out)"
+
+        mkdir old; cd old; stop $python ../alone.py; cd ..; mv old new; cd new
+        mosrun -R run.1 2>said; is_clean "a moved directory"
+        "#,
+    );
+}
+
 /// The first checkpoint has a frozen member, so it releases its members before it is complete.
 #[test]
 fn a_queued_checkpoint_keeps_its_members_and_their_requests() {

@@ -80,6 +80,8 @@ pub struct Saving {
     /// `None` if the file cannot be written, or another job has it.
     claim: Option<Claim>,
     holder: Mutex<Holder>,
+    /// The checkpoint to restart, if this process prints to the same file as the `mos up` that stopped it.
+    adds_messages_to: Option<PathBuf>,
     pub saves_on_term: bool,
 }
 
@@ -94,8 +96,6 @@ pub struct Prepared {
     pub saving: Option<Saving>,
     /// The lock of a checkpoint whose job has no name.
     pub claim: Option<Claim>,
-    /// The restart is to continue the job's standard error after the messages of its last `mos up`.
-    pub keeps_messages: bool,
 }
 
 fn has_piped_input() -> bool {
@@ -171,8 +171,11 @@ impl Options {
             }
         }
         if let Some(restart) = &job.restart {
-            job.keeps_messages = self.other_files.keys().all(|fd| !matches!(fd, 1 | 2))
-                && (job.saving.as_ref()).is_some_and(|it| restart.has_only_messages(&it.series));
+            if let Some(saving) = &mut job.saving
+                && restart.has_only_messages(&saving.series)
+            {
+                saving.adds_messages_to = Some(restart.path.clone());
+            }
             restart.check(&self.other_files, mosd)?;
             if restart.had_piped_input() && !self.other_files.contains_key(&0) {
                 warn(
@@ -206,6 +209,7 @@ impl Options {
             series,
             claim,
             holder: Mutex::new(holder),
+            adds_messages_to: None,
             saves_on_term: self.saves_on_term,
         })
     }
@@ -224,6 +228,17 @@ impl Saving {
 
     fn holder(&self) -> MutexGuard<'_, Holder> {
         self.holder.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn record_messages(&self, checkpoint: &Path) {
+        if let Err(error) = self.series.record_messages(checkpoint) {
+            log::info!("a restart will take these messages for output: {error}");
+        }
+    }
+
+    /// Call after the last message that precedes the command.
+    pub(crate) fn before_start(&self) {
+        (self.adds_messages_to.iter()).for_each(|it| self.record_messages(it));
     }
 
     /// The command runs as `pid`, on the node of `paths`.
@@ -267,10 +282,8 @@ impl Saving {
             // Without the lock, a restart may be writing already.
             let take = || Claim::take(&self.series.lock_file(), &self.holder()).ok();
             let late_claim = self.claim.is_none().then(take).flatten();
-            if (self.claim.is_some() || late_claim.is_some())
-                && let Err(error) = self.series.record_messages(&path)
-            {
-                log::info!("a restart will take these messages for output: {error}");
+            if self.claim.is_some() || late_claim.is_some() {
+                self.record_messages(&path);
             }
         } else if code == 0 && self.claim.is_some() && self.series.is_used() {
             let _ = done::clear(&self.series.stopped_file());

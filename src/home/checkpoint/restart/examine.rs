@@ -32,17 +32,9 @@ impl Verified {
         Ok(Verified(checkpoint))
     }
 
-    /// The name under which the restarted job will save its checkpoints, if it was given one.
+    /// See [`Checkpoint::series`].
     pub fn series(&self) -> Option<String> {
-        let (settings, directory) = match &self.0 {
-            Checkpoint::One(saved) => (&saved.head.settings, &saved.head.directory),
-            Checkpoint::Tree(saved) => {
-                let first = &saved.tree.members[0];
-                (&first.settings, &first.directory)
-            }
-        };
-        let name = Path::new(directory).join(settings.checkpoint_file.as_ref()?);
-        Some(name.to_string_lossy().into_owned())
+        self.0.series()
     }
 
     /// Whether the job's standard input was a pipe or socket from outside.

@@ -40,6 +40,8 @@ struct Launch {
     node: Option<Ipv4Addr>,
     overrides: Overrides,
     options: Options,
+    /// The result of [`messages::skip`].
+    with_messages: Option<String>,
 }
 
 /// Applies `--workers` if the job had it, or if this mosrun has it. An enclosing job keeps its own options.
@@ -95,11 +97,11 @@ fn try_restart(file: &Path, others: &Others, place: &Options) -> io::Result<i32>
             "file-descriptor {fd} was not open at the time of checkpoint"
         )));
     }
-    preflight::relocate(&mut kept, &opened)?;
+    let moved = preflight::relocate(&mut kept, &opened)?;
+    let with_messages = messages::skip(&mut kept, moved.as_ref(), others);
     let node = launch::place(place)?;
     preflight::link_former_nodes(&kept)?;
     clock::keep_monotonic(&kept)?;
-    messages::skip(&mut kept);
     preflight::check_files(&kept, &opened, others, place.checkpoints.truncate)?;
     kept.warnings()
         .iter()
@@ -108,6 +110,7 @@ fn try_restart(file: &Path, others: &Others, place: &Options) -> io::Result<i32>
         node,
         overrides: Overrides::new(place.lock, place.freezable, &place.checkpoints),
         options: job_options(&kept, place),
+        with_messages,
     };
     let saved = match kept {
         Checkpoint::One(saved) => *saved,
@@ -144,7 +147,7 @@ fn become_it(
     let [checkpoint, read] = [numbers::above(file, aside)?, numbers::above(file, aside)?];
     let mut saved = Saved::open(read.into())?;
     Relocation::apply_to_process(&mut saved.head, file);
-    messages::skip_in_process(&mut saved.head);
+    messages::skip_in_process(&mut saved.head, launch.with_messages.as_deref());
     let chdir = |directory: &str| {
         std::env::set_current_dir(directory)
             .map_err(|error| io::Error::new(error.kind(), format!("{directory}: {error}")))

@@ -48,9 +48,9 @@ pub fn check_files(
 /// # Errors
 ///
 /// If mosrun was not started in the new directory: the checkpoint alone may have been copied there.
-pub fn relocate(checkpoint: &mut Checkpoint, file: &File) -> io::Result<()> {
+pub fn relocate(checkpoint: &mut Checkpoint, file: &File) -> io::Result<Option<Relocation>> {
     let Some(moved) = Relocation::apply(checkpoint, file) else {
-        return Ok(());
+        return Ok(None);
     };
     let (old, new) = moved.directories();
     let missing = format!("the job's directory {old:?} does not exist");
@@ -60,7 +60,7 @@ pub fn relocate(checkpoint: &mut Checkpoint, file: &File) -> io::Result<()> {
         )));
     }
     warn(&format!("{missing}; using {new:?}"));
-    Ok(())
+    Ok(Some(moved))
 }
 
 /// The job's `PATH` and `MOSIX_ROOT` name the temporary node on which it was started. Makes them lead

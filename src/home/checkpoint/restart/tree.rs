@@ -57,7 +57,7 @@ pub(super) fn restart(
     drop(saved);
     let mut saved = SavedTree::open(own.into())?;
     Relocation::apply_to_tree(&mut saved.tree, &file);
-    messages::skip_in_tree(&mut saved.tree);
+    messages::skip_in_tree(&mut saved.tree, launch.with_messages.as_deref());
     drop(file);
     let job = Job {
         saved,

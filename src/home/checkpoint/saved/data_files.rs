@@ -104,9 +104,10 @@ impl DataFiles {
         DataFiles(all.filter(|it| !is_virtual(&it.path)).collect())
     }
 
-    /// The pathname of the first process's standard error.
-    pub(super) fn standard_error(&self) -> Option<&str> {
-        Some(&self.0.iter().find(|it| it.fds.contains(&2))?.path)
+    /// Whether `replaced`, the arguments of `mosrun -O`, names a descriptor of `path`.
+    pub(super) fn is_replaced(&self, path: &str, replaced: &BTreeMap<i32, String>) -> bool {
+        (self.0.iter())
+            .any(|it| it.path == path && it.fds.iter().any(|fd| replaced.contains_key(fd)))
     }
 
     /// Records the state of the regular files. The job must be stopped.

@@ -158,6 +158,19 @@ impl Checkpoint {
         }
     }
 
+    /// The name under which the restarted job will save its checkpoints, if it was given one.
+    pub(crate) fn series(&self) -> Option<String> {
+        let (settings, directory) = match self {
+            Checkpoint::One(saved) => (&saved.head.settings, &saved.head.directory),
+            Checkpoint::Tree(saved) => {
+                let first = &saved.tree.members[0];
+                (&first.settings, &first.directory)
+            }
+        };
+        let name = std::path::Path::new(directory).join(settings.checkpoint_file.as_ref()?);
+        Some(name.to_string_lossy().into_owned())
+    }
+
     /// The files that a restart reopens, and their state when it was taken.
     pub(crate) fn data_files(&self) -> (DataFiles, &Stamps) {
         match self {

@@ -73,7 +73,7 @@ impl Relocation {
         })
     }
 
-    fn rewrite<'a>(&self, paths: impl IntoIterator<Item = &'a mut String>) {
+    pub(super) fn rewrite<'a>(&self, paths: impl IntoIterator<Item = &'a mut String>) {
         for path in paths {
             if let Ok(rest) = Path::new(path).strip_prefix(&self.old) {
                 *path = self.new.join(rest).to_string_lossy().into_owned();
