@@ -85,6 +85,70 @@ END
     ));
 }
 
+/// While it is saved, the shell has the file only on other descriptors than 1 and 2.
+#[test]
+fn every_restart_continues_after_the_messages_of_mos_up() {
+    script(
+        r#"
+        echo 'echo 1; mosmigrate --wait $$ chkexit >/dev/null 2>&1; echo 2' >tree.sh
+        cat >alone.py <<'END'
+import os, time
+print(1, flush=True)
+while not os.path.exists("go"): time.sleep(0.02)
+print(2)
+END
+        is_clean() { cmp out expected && ! grep "the checkpoint" said || fail "$1: $(cat out said)"; }
+        stop() {
+            rm -f go run.* .run.*; mos up -C run --save-on-term -- -L "$@" >out 2>&1 & p=$!
+            [ $1 = sh ] || { until_ok grep -x 1 out; kill $p; }
+            wait $p; grep -q "the job is saved" out || fail "$(cat out)"
+            touch go; { cat out; echo 2; } >expected
+        }
+        stop sh tree.sh; mosrun -R run.1 2>said; is_clean "mosrun -R"
+        mosrun -R run.1 2>said; grep -q "was modified after" said || fail "the job's output is overlooked"
+        stop sh tree.sh; mos up --continue run 2>said; is_clean --continue
+        stop $python alone.py; mosrun -R run.1 2>said; is_clean "a single process"
+
+        stop $python alone.py; sed '$d' out >other; mosrun -R run.1 -O 1=other 2>said
+        grep -v "the job is saved" expected | cmp - other || fail "-O: $(cat other said)"
+
+        stop $python alone.py; mos up --continue run >>out 2>&1
+        grep -q "continuing from" out && [ "$(tail -n 1 out)" = 2 ] && ! grep "the checkpoint" out || fail "$(cat out)"
+
+        mkdir old; cd old; stop $python ../alone.py; cd ..; mv old new; cd new
+        mosrun -R run.1 2>said; is_clean "a moved directory"
+        "#,
+    );
+}
+
+/// The first checkpoint has a frozen member, so it releases its members before it is complete.
+#[test]
+fn a_queued_checkpoint_keeps_its_members_and_their_requests() {
+    faulty(
+        "save.file:wait,save.written:stop",
+        &format!(
+            r#"{PRELUDE}{STEPS}
+            cat >child.py <<'END'
+import os, sys, time
+if os.fork(): os.wait(); sys.exit()
+with open("pid", "w") as file: print(os.getpid(), file=file)
+while not os.path.exists("go"): time.sleep(0.02)
+open("thawed", "w").close()
+END
+            touch resume; mosrun -C keep $python child.py & p=$!
+            until_ok test -s pid; move $(cat pid) freeze
+            save $p & saver=$!
+            until_ok is_stopped; rm resume; mosmigrate $p checkpoint; known $p
+            kill -CONT $mover; wait $saver || fail "$(cat said)"
+            until_ok pgrep -P $(pgrep -n -f "^mos-warden .*pid:$p,") -x mos-mover
+            mosmigrate $(cat pid) continue; known $p; touch resume
+            until_ok is_stopped; kill -CONT $mover; until_ok test -e keep.2
+            touch go; until_ok test -e thawed; wait $p
+            "#
+        ),
+    );
+}
+
 /// A directory with the name of an earlier checkpoint cannot be removed, which is the last step of a save.
 #[test]
 fn a_save_that_fails_after_naming_its_file_is_a_failure() {
@@ -157,6 +221,31 @@ fn an_orphan_that_appears_during_a_checkpoint_is_saved_or_reported() {
             mosrun -I keep.1 >said 2>&1; has " sh steps.sh" said
             touch step2 step3; mosrun -R keep.1 || fail "its status"
             [ "$(xargs <out)" = "0 1 2 3" ] || fail "$(cat out)"
+            "#
+        ),
+    );
+}
+
+#[test]
+fn an_orphan_that_appears_during_a_checkpoint_migrates_only_afterwards() {
+    faulty(
+        "save.file:stop,save.image:wait",
+        &format!(
+            r#"{PRELUDE}{STEPS}
+            cat >orphan.py <<'END'
+import os, time
+with open("pid", "w") as file: print(os.getpid(), file=file)
+while not os.path.exists("go"): time.sleep(0.02)
+END
+            echo "true 2>/dev/null </proc/self/nmigs; exec $python orphan.py" >orphan.sh
+            mosrun --tree -C keep sh -c "echo 0; until [ -e fork ]; do sleep 0.05; done
+                (sh orphan.sh &); touch forked; until [ -e go ]; do sleep 0.05; done" >out & p=$!
+            until_ok grep 0 out; save $p & saver=$!
+            until_ok is_stopped; touch fork; until_ok test -e forked -a -s pid
+            kill -CONT $mover; until_ok at_node $(cat pid) leaving
+            mosmigrate $(cat pid) 2; known $p
+            touch resume; wait $saver || fail "$(cat said)"
+            until_ok at_node $(cat pid) 2; touch go; wait $p
             "#
         ),
     );
@@ -320,6 +409,29 @@ END
             until_ok grep omits restart; is_named restart; until_ok known $p
             saved $p chkexit; wait $p
             touch go; mosrun -R keep.2 2>restart || fail "$(cat restart)"; is_named restart
+        done
+        rm -r $directory
+        "#,
+    );
+}
+
+#[test]
+fn closed_files_in_dev_shm_neither_disturb_nor_delay_a_job_that_continues() {
+    script(
+        r#"
+        directory=$(mktemp -d /dev/shm/scratchXXXXXX)
+        lists() { mosrun -I $1 2>&1 | grep -q "$2"; }
+        for kind in "" --tree; do
+            rm -f keep.* $directory/*
+            mosrun $kind -C keep sleep 100 2>errors & p=$!
+            until_ok grep -x sleep /proc/$p/comm; touch $directory/other; saved $p
+            lists keep.1 "omits the closed file .*$directory/other" || fail "it is not stored"
+            lists keep.1 "were examined" && fail "the search is incomplete"
+            (cd $directory; touch $(seq 5000)); saved $p
+            lists keep.2 "only 5000 entries were examined" || fail "the search is not limited"
+            [ ! -s errors ] || fail "$(cat errors)"
+            saved $p chkexit; wait $p
+            lists keep.3 "and 5000 more" && ! lists keep.3 "were examined" || fail "$(cat errors)"
         done
         rm -r $directory
         "#,
