@@ -1,6 +1,6 @@
 //! Programs that start on another node, and programs that move themselves.
 
-use crate::support::scripts;
+use crate::support::{Scratch, scripts};
 
 /// A program on node 2 is there from its first instruction, also one that another program under mosrun starts.
 #[test]
@@ -50,6 +50,43 @@ fn a_library_that_has_been_changed_is_had_anew() {
         mosrun -2 ./main; [ $? = 2 ] || fail "it is still the former one"
         until_ok is_old; mosrun -2 ./main; [ $? = 2 ] || fail "later"
         [ $(kept) = $((before + 1)) ] || fail "the new one is not kept"
+        "#,
+    );
+}
+
+/// The workers of a pool import the same modules at the same time.
+#[test]
+fn a_small_library_that_many_load_together_comes_from_home_once() {
+    let scratch = Scratch::new("library");
+    let log = scratch.path().join("log");
+    scripts::with_all(
+        &[
+            ("MOS_LOG", "mos::migrate::deputy=trace"),
+            ("MOS_LOG_FILE", log.to_str().unwrap()),
+        ],
+        &["-n", "2", "--no-balance"],
+        r#"
+        cd $MOSIX_ROOT
+        echo 'int many[50000] = {1};' >lib.c; gcc -shared -fPIC -o libmany.so lib.c || fail gcc
+        cat >main.c <<'END'
+#include <dlfcn.h>
+#include <unistd.h>
+int main(void) {
+    char byte;
+    if (write(1, "\n", 1) != 1 || read(0, &byte, 1) != 0) return 2;
+    void *library = dlopen("./libmany.so", RTLD_NOW);
+    return !library || *(int *)dlsym(library, "many") != 1;
+}
+END
+        gcc -o main main.c -ldl || fail gcc
+        mkfifo go; exec 3<>go; loaders=
+        for i in 1 2 3 4 5 6 7 8; do mosrun -L -2 ./main <go >>ready 3>&- & loaders="$loaders $!"; done
+        is_ready() { [ $(wc -l <ready) = 8 ] && [ $(($(date +%s) - $(stat -c %Z libmany.so))) -gt 3 ]; }
+        until_ok is_ready
+        : >$MOS_LOG_FILE; exec 3>&-
+        for pid in $loaders; do wait $pid || fail "status $?"; done
+        copies=$(awk '/reply of/ && $(NF - 1) >= 200000' $MOS_LOG_FILE | wc -l)
+        [ $copies = 1 ] || fail "$copies copies"
         "#,
     );
 }

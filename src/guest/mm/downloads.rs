@@ -47,6 +47,10 @@ impl Claims {
         Ok(())
     }
 
+    pub(super) fn has_failed(&self) -> bool {
+        self.0.as_ref().is_some_and(Service::has_failed)
+    }
+
     /// Whether a download can succeed. Home would otherwise compute the digest in vain.
     fn may_fit(&mut self, task: &Task, wanted: &OpenFile) -> io::Result<bool> {
         if wanted.end < NEGLIGIBLE {
@@ -85,7 +89,7 @@ impl Downloads {
         let is_large = wanted.may_be_program && wanted.end >= MIN_PROGRAM
             || wanted.may_be_data && wanted.end >= MIN_DATA;
         if !is_large
-            || claims.0.as_ref().is_some_and(Service::has_failed)
+            || claims.has_failed()
             || !current.control().warden_has(Features::OPEN_FILES)
             || !claims.may_fit(current, wanted)?
         {

@@ -6,7 +6,7 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::cache::protocol::OpenFile;
 use crate::guest::host::lock;
@@ -37,11 +37,16 @@ struct Entry {
 }
 
 #[derive(Default)]
-pub struct MappedFileCache(Mutex<Vec<Entry>>, LaggingDevices);
+pub struct MappedFileCache {
+    entries: Mutex<Vec<Entry>>,
+    lagging: LaggingDevices,
+    /// mosd has not answered a claim, so small files are not worth another wait for it.
+    is_mosd_silent: AtomicBool,
+}
 
 impl MappedFileCache {
     fn with_entry<T>(&self, file: &HomeFile, access: impl FnOnce(&mut Entry) -> T) -> Option<T> {
-        lock(&self.0)
+        lock(&self.entries)
             .iter_mut()
             .find(|entry| entry.file == *file)
             .map(access)
@@ -55,14 +60,14 @@ impl MappedFileCache {
         fd: Fd,
         stat: &mut FileStat,
     ) -> io::Result<bool> {
-        let may_lag = match self.1.get(stat.dev) {
+        let may_lag = match self.lagging.get(stat.dev) {
             Some(known) => known,
             None => {
                 // The program learns nothing from this, so cached lookups stay valid.
                 let requests = current.deputy().requests;
                 let filesystem = current.filesystem(fd)?;
                 current.deputy().requests = requests;
-                filesystem.is_none_or(|it| self.1.insert(stat.dev, it))
+                filesystem.is_none_or(|it| self.lagging.insert(stat.dev, it))
             }
         };
         if !may_lag {
@@ -92,7 +97,7 @@ impl MappedFileCache {
     }
 
     pub(super) fn insert(&self, file: &HomeFile, contents: File) -> bool {
-        let mut entries = lock(&self.0);
+        let mut entries = lock(&self.entries);
         let is_new = entries.len() < MAX_ENTRIES && entries.iter().all(|entry| entry.file != *file);
         if is_new {
             entries.push(Entry {
@@ -106,36 +111,54 @@ impl MappedFileCache {
     }
 
     /// This node's copy of a file, after any transfer of it that is in progress. On a miss, others
-    /// wait for the caller while it has its `claims`.
+    /// wait for the caller while it has its `claims`, if the file is large or a library. The workers of a
+    /// pool load the same libraries at the same time.
     pub(super) fn get_or_lock(
         &self,
         task: &Task,
         file: &HomeFile,
         offsets: &Range<u64>,
+        is_library: bool,
         claims: &mut Claims,
     ) -> io::Result<Option<Backing>> {
         let copy = self.get(task, file, offsets.end)?;
         // Only a copy of the start of a file can be cached.
-        if copy.is_some() || offsets.start > 0 || offsets.end < MIN_PROGRAM {
+        let may_wait = self.may_wait_for(offsets.end) && (is_library || offsets.end >= MIN_PROGRAM);
+        if copy.is_some() || offsets.start > 0 || !may_wait {
             return Ok(copy);
         }
         claims.lock(task, file)?;
-        self.get(task, file, offsets.end)
+        if claims.has_failed() {
+            self.is_mosd_silent.store(true, Ordering::Relaxed);
+            return self.get(task, file, offsets.end);
+        }
+        // A lookup that timed out would waste the wait.
+        if let Some(contents) = task.control().await_contents(file) {
+            self.insert(file, contents);
+        }
+        self.get_own(file, offsets.end)
+    }
+
+    fn may_wait_for(&self, size: u64) -> bool {
+        size >= MIN_PROGRAM || !self.is_mosd_silent.load(Ordering::Relaxed)
     }
 
     /// This node's copy of a file, if it extends to `end`.
     fn get(&self, task: &Task, file: &HomeFile, end: u64) -> io::Result<Option<Backing>> {
-        if let Some(contents) = self.with_entry(file, |entry| entry.contents.try_clone()) {
-            let copy = Backing::of(contents?)?;
-            if copy.reaches(end) {
-                return Ok(Some(copy));
-            }
+        if let Some(copy) = self.get_own(file, end)? {
+            return Ok(Some(copy));
         }
         let Some(contents) = task.control().contents(file) else {
             return Ok(None);
         };
         self.insert(file, contents.try_clone()?);
         Ok(Some(Backing::of(contents)?).filter(|copy| copy.reaches(end)))
+    }
+
+    fn get_own(&self, file: &HomeFile, end: u64) -> io::Result<Option<Backing>> {
+        let contents = self.with_entry(file, |entry| entry.contents.try_clone());
+        let copy = contents.map(|it| Backing::of(it?)).transpose()?;
+        Ok(copy.filter(|it| it.reaches(end)))
     }
 
     /// Caches a copy of the start of a file, if the file is unlikely to change unnoticed.
@@ -155,7 +178,7 @@ impl MappedFileCache {
         let local_fd = contents.as_raw_fd();
         if self.insert(file, contents) {
             current.control().keep(file, local_fd);
-            if copy.size() >= MIN_PROGRAM {
+            if self.may_wait_for(copy.size()) {
                 // After this reply, those who wait for the caller's claim find the file.
                 current.control().await_contents(file);
             }
@@ -211,7 +234,7 @@ impl MappedFileCache {
         end: u64,
     ) -> io::Result<Backing> {
         let mut claims = Claims::default();
-        if let Some(copy) = self.get_or_lock(current, file, &(0..end), &mut claims)? {
+        if let Some(copy) = self.get_or_lock(current, file, &(0..end), false, &mut claims)? {
             return Ok(copy);
         }
         let is_runtime_data = copies::is_runtime_data(path);

@@ -8,6 +8,7 @@ use crate::cache::protocol::OpenFile;
 use crate::guest::host::Syscall;
 use crate::guest::mm::Memory;
 use crate::guest::mm::downloads::Claims;
+use crate::guest::mm::file_cache::MAP_DENYWRITE;
 use crate::guest::mm::mmap::{Source, mapped_fd};
 use crate::guest::task::{Current, Task};
 use crate::image::Area;
@@ -29,7 +30,10 @@ impl Memory {
     ) -> io::Result<Option<(Backing, Kind)>> {
         let (file, is_shared) = (&source.file, call.args[3] & abi::MAP_SHARED != 0);
         if !is_shared {
-            if let Some(copy) = self.cache.get_or_lock(current, file, offsets, claims)? {
+            let is_library = call.args[3] & MAP_DENYWRITE != 0;
+            if let Some(copy) =
+                (self.cache).get_or_lock(current, file, offsets, is_library, claims)?
+            {
                 return Ok(Some((copy, Kind::Program)));
             }
         } else if let Some(kept) = source
