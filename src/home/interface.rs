@@ -77,12 +77,16 @@ pub struct Settings {
 impl Settings {
     /// What children inherit.
     pub fn without_checkpoints(&self) -> Settings {
+        self.with_checkpoints_of(&Settings::default())
+    }
+
+    pub(crate) fn with_checkpoints_of(&self, other: &Settings) -> Settings {
         Settings {
-            checkpoint_limit: 0,
-            checkpoint_interval: 0,
-            checkpoint_tree: false,
-            checkpoint_file: None,
-            checkpoints: 0,
+            checkpoint_limit: other.checkpoint_limit,
+            checkpoint_interval: other.checkpoint_interval,
+            checkpoint_tree: other.checkpoint_tree,
+            checkpoint_file: other.checkpoint_file.clone(),
+            checkpoints: other.checkpoints,
             ..self.clone()
         }
     }

@@ -39,6 +39,30 @@ fn the_newest_complete_checkpoint_is_continued() {
 }
 
 #[test]
+fn a_new_warden_continues_the_series_of_checkpoints() {
+    script(&format!(
+        r#"{STEPS}
+        replace_warden() {{
+            old=$(pgrep -n -f "^mos-warden .*pid:$p,"); kill -9 $old
+            is_replaced() {{ [ $(pgrep -c -f "^mos-warden .*pid:$p,") = 2 ] && ! kill -0 $old && known $p; }}
+            until_ok is_replaced
+        }}
+        mosrun --tree -C run -L sh steps.sh >>out & p=$!
+        touch step1; until_ok grep 1 out; saved $p; cp run.1 first
+        replace_warden; saved $p chkexit; wait $p
+        cmp first run.1 || fail "run.1 was replaced"
+
+        mosrun -R run.2 & p=$!
+        touch step2; until_ok grep 2 out
+        replace_warden; saved $p chkexit; wait $p
+        [ "$(echo run.* ckpt.*)" = "run.1 run.2 run.3 ckpt.*" ] || fail "$(ls)"
+        touch step3; mosrun -R run.3 || fail "status $?"
+        [ "$(xargs <out)" = "1 2 3" ] || fail "$(cat out)"
+        "#
+    ));
+}
+
+#[test]
 fn a_job_continues_if_it_cannot_be_saved() {
     script(&format!(
         r#"{STEPS}

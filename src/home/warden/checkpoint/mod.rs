@@ -6,16 +6,18 @@
 //! keep the series; a restart continues the saved one.
 
 mod group;
+mod handover;
+mod record;
 mod restarts;
 mod space;
 pub mod thaws;
 
 use std::collections::HashMap;
-use std::fs::File;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 pub use self::group::{Group, members, needs_group};
+pub use self::record::Records;
 use crate::home::checkpoint::saved::notice;
 use crate::home::checkpoint::saved::series::Series;
 use crate::home::mover::{Job, Saving};
@@ -59,10 +61,11 @@ pub struct Checkpoints {
     pub(super) restarts: restarts::Restarts,
     pub(super) space: space::Space,
     pub(super) thaws: thaws::Thaws,
+    pub(super) handover: handover::Handover,
 }
 
 impl Checkpoints {
-    pub fn new(inherited: Vec<String>, thaws: File) -> Checkpoints {
+    pub fn new(inherited: Vec<String>, records: Records) -> Checkpoints {
         Checkpoints {
             schedules: HashMap::new(),
             due: HashMap::new(),
@@ -71,7 +74,8 @@ impl Checkpoints {
             exits: HashMap::new(),
             restarts: Default::default(),
             space: Default::default(),
-            thaws: thaws::Thaws::new(thaws),
+            thaws: thaws::Thaws::new(records.thaws),
+            handover: handover::Handover::new(records.handover),
         }
     }
 
@@ -94,6 +98,18 @@ impl Checkpoints {
         self.schedules.remove(&pid);
         self.due.remove(&pid);
         self.thaws.remove(pid);
+        self.handover.remove(pid);
+    }
+
+    /// Continues the series of the previous warden.
+    pub fn take_over(&mut self, tree: &mut Tree) {
+        for pid in tree.pids() {
+            if let Some(process) = tree.get_mut(pid)
+                && self.handover.restore(process)
+            {
+                self.reset(process);
+            }
+        }
     }
 
     fn set_due(&mut self, pid: Pid, due: Option<Instant>) {
@@ -121,6 +137,7 @@ impl Checkpoints {
         self.update(process.pid(), |it| it.series = Series::named(&name));
         let settings = process.settings_mut();
         (settings.checkpoint_file, settings.checkpoints) = (Some(name), 0);
+        self.handover.update(process);
         Response::Value(0)
     }
 

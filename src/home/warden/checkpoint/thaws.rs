@@ -3,19 +3,14 @@
 //! They are thawed when the job continues. A new warden reads them from a record that the supervisor holds.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Seek;
 use std::net::Ipv4Addr;
-use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use super::record::Record;
 use crate::sys::ids::Pid;
-use crate::wire::frame::{read_frame, to_frame};
 use crate::wire::hints;
-
-const MAX_RECORD_LEN: usize = 1 << 24;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
@@ -40,7 +35,7 @@ pub struct Thaw {
 
 pub struct Thaws {
     all: BTreeMap<Pid, Thaw>,
-    record: File,
+    record: Record,
     /// Since when the next one has waited for memory.
     blocked_since: Option<Instant>,
     longest_wait: Duration,
@@ -49,10 +44,8 @@ pub struct Thaws {
 }
 
 impl Thaws {
-    /// `record` is empty, or was written by the previous warden.
-    pub fn new(mut record: File) -> Thaws {
-        let read = (record.rewind()).and_then(|()| read_frame(&mut record, MAX_RECORD_LEN));
-        let mut all: BTreeMap<Pid, Thaw> = read.unwrap_or_default();
+    pub(super) fn new(mut record: Record) -> Thaws {
+        let mut all: BTreeMap<Pid, Thaw> = record.read();
         for thaw in all.values_mut().filter(|it| it.stage != Stage::Restoring) {
             thaw.stage = Stage::Inherited;
         }
@@ -66,7 +59,7 @@ impl Thaws {
     }
 
     fn write(&self) {
-        if let Err(error) = self.record.write_all_at(&to_frame(&self.all), 0) {
+        if let Err(error) = self.record.write(&self.all) {
             log::warn!("a new warden would not thaw the processes of a checkpoint: {error}");
         }
     }

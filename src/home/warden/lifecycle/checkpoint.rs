@@ -35,6 +35,7 @@ impl Warden {
             process.refresh_frozen();
             if outcome.is_done() && matches!(process.target(), Some(Target::Save(_))) {
                 process.settings_mut().checkpoints += 1;
+                self.checkpoints.handover.update(process);
             }
         }
         // If the mover has released the members already, a queued request may now begin another group.
@@ -183,6 +184,7 @@ impl Warden {
             let nmigs = process.settings().nmigs;
             *process.settings_mut() = Settings { nmigs, ..settings };
             self.checkpoints.reset(process);
+            self.checkpoints.handover.update(process);
         }
     }
 
@@ -191,6 +193,7 @@ impl Warden {
         self.register(pid);
         if let Some(process) = self.tree.get_mut(pid) {
             process.become_proxy(first);
+            self.checkpoints.handover.update(process);
             let current = process.take_request(|_| true);
             for request in current.into_iter().chain(process.take_queued(|_| true)) {
                 self.register(first);

@@ -167,7 +167,7 @@ impl Warden {
             slots: Default::default(),
             holds: Default::default(),
             pins: Pins::new(job.stays),
-            checkpoints: Checkpoints::new(job.inherited.clone(), kept.thaws),
+            checkpoints: Checkpoints::new(job.inherited.clone(), kept.checkpoints),
             hosts: Default::default(),
             outages: Default::default(),
             probes: Default::default(),
@@ -216,6 +216,7 @@ impl Warden {
     fn take_over(&mut self, pinned: bool) -> io::Result<()> {
         self.tree.distrust_mark();
         self.refresh();
+        self.checkpoints.take_over(&mut self.tree);
         self.check_protected();
         self.cpu_times.find_waiters(&self.tree);
         self.listener.release_all()?;

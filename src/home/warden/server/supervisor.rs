@@ -1,5 +1,5 @@
 //! The warden's parent, which restarts it if it is killed. It holds what must survive: the seccomp listener,
-//! the records of notifications, sessions and thaws, leased files and private files.
+//! the records of notifications, sessions and checkpoints, leased files and private files.
 
 use std::fs::File;
 use std::io;
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::home::launch::{Hello, Introduction, Ready, WardenJob};
 use crate::home::private::storage::Storage;
+use crate::home::warden::checkpoint::Records;
 use crate::home::warden::link::Notifications;
 use crate::home::warden::mm::keeper::{LeaseKeeper, LeaseRegistry};
 use crate::home::warden::tree::{self, Sessions, Stderr};
@@ -53,7 +54,7 @@ pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
     let mut keeper = LeaseKeeper::default();
     let record = unix::memfd(c"received")?;
     let sessions = (unix::memfd(c"sessions")?, tree::ancestors(Pid(job.pid)));
-    let thaws = unix::memfd(c"thaws")?;
+    let checkpoints = Records::create()?;
     sharers::record_inherited(Pid(job.pid));
     let stderr = Stderr::of(Pid(job.pid));
     let mut has_named_limit = false;
@@ -80,7 +81,7 @@ pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
                     (
                         LeaseRegistry::new(theirs, keeper),
                         &sessions,
-                        thaws,
+                        checkpoints,
                         private.clone(),
                     ),
                     stderr,
@@ -119,11 +120,11 @@ pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
     }
 }
 
-/// The leases, the session record with the job's ancestors, the record of thaws, and the private files.
+/// The leases, the session record with the job's ancestors, the records of checkpoints, and the private files.
 type Preserved<'a> = (
     LeaseRegistry,
     &'a (File, Vec<Pid>),
-    File,
+    Records,
     Option<Arc<Storage>>,
 );
 
@@ -132,7 +133,7 @@ fn warden(
     hello: &Hello,
     calls: io::Result<Notifications>,
     launch: Option<UnixStream>,
-    (leases, (record, ancestors), thaws, private): Preserved<'_>,
+    (leases, (record, ancestors), checkpoints, private): Preserved<'_>,
     stderr: Stderr,
 ) -> ! {
     let sessions = record
@@ -142,7 +143,7 @@ fn warden(
         let persistent = Persistent {
             leases,
             sessions,
-            thaws,
+            checkpoints,
             private,
             stderr,
         };
@@ -165,7 +166,7 @@ fn warden(
 pub struct Persistent {
     pub(super) leases: LeaseRegistry,
     pub(super) sessions: Sessions,
-    pub(super) thaws: File,
+    pub(super) checkpoints: Records,
     pub(super) stderr: Stderr,
     pub(super) private: Option<Arc<Storage>>,
 }

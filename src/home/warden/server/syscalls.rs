@@ -315,6 +315,7 @@ impl Warden {
                 .set_interval(pid, settings.checkpoint_interval);
         }
         if before != *settings {
+            self.checkpoints.handover.update(process);
             let message = process.settings_message();
             self.send_hosts(message);
         }
