@@ -90,7 +90,7 @@ for n in "123":
     print(n, flush=True)
 END
         for job in "sh steps.sh" "$python alone.py"; do
-            rm -f step? run.*; touch step1
+            rm -f step? log run.*; touch step1
             mos up -C run --save-on-term -- -L $job >log 2>&1 & p=$!
             until_ok grep -x 1 log; kill $p; wait $p; has "to continue it" log
             cp -p log stopped; cp .run.stopped record
@@ -123,7 +123,7 @@ print(2)
 END
         is_clean() { cmp out expected && ! grep "the checkpoint" said || fail "$1: $(cat out said)"; }
         stop() {
-            rm -f go run.* .run.*; mos up -C run --save-on-term -- -L "$@" >out 2>&1 & p=$!
+            rm -f go out run.* .run.*; mos up -C run --save-on-term -- -L "$@" >out 2>&1 & p=$!
             [ $1 = sh ] || { until_ok grep -x 1 out; kill $p; }
             wait $p; grep -q "the job is saved" out || fail "$(cat out)"
             touch go; { cat out; echo 2; } >expected
