@@ -32,23 +32,41 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The claims of one `mmap` in the node's cache. They end when this is dropped.
 #[derive(Default)]
-pub(super) struct Claims(Option<Service>);
+pub(super) struct Claims {
+    service: Option<Service>,
+    is_locked: bool,
+}
 
 impl Claims {
     fn ask(&mut self, request: &Request) -> Option<Reply> {
-        Some(self.0.get_or_insert_with(Service::connect).ask(request)?.0)
+        let service = self.service.get_or_insert_with(Service::connect);
+        Some(service.ask(request)?.0)
     }
 
-    /// Waits until no other process is fetching `file`, and makes others wait for this one.
-    pub(super) fn lock(&mut self, task: &Task, file: &HomeFile) -> io::Result<()> {
+    /// Waits until no other process is fetching `file`, and makes others wait for this one. Gives up at `deadline`.
+    pub(super) fn lock(
+        &mut self,
+        task: &Task,
+        file: &HomeFile,
+        deadline: Option<Instant>,
+    ) -> io::Result<()> {
         while let Some(Reply::Busy) = self.ask(&Request::Lock(file.clone())) {
+            if deadline.is_some_and(|it| Instant::now() >= it) {
+                return Ok(());
+            }
             task.shared_control().wait(&[], Some(MOMENT))?;
         }
+        self.is_locked = !self.has_failed();
         Ok(())
     }
 
+    /// Whether others may be waiting for this process.
+    pub(super) fn is_locked(&self) -> bool {
+        self.is_locked
+    }
+
     pub(super) fn has_failed(&self) -> bool {
-        self.0.as_ref().is_some_and(Service::has_failed)
+        self.service.as_ref().is_some_and(Service::has_failed)
     }
 
     /// Whether a download can succeed. Home would otherwise compute the digest in vain.
@@ -59,7 +77,7 @@ impl Claims {
         if let Some(Reply::Granted) = self.ask(&Request::Fits(wanted.end)) {
             return Ok(true);
         }
-        self.lock(task, &wanted.file)?;
+        self.lock(task, &wanted.file, None)?;
         Ok(matches!(
             self.ask(&Request::Get(wanted.file.clone())),
             Some(Reply::Found)
@@ -113,7 +131,7 @@ impl Downloads {
         write_frame(&mut conn, wanted)?;
         let control = task.shared_control();
         let poll: receiver::Poll = &|fds, timeout| control.wait(fds, timeout);
-        let received = receiver::receive(&conn, wanted.file.home, &mut claims.0, poll)?.pop();
+        let received = receiver::receive(&conn, wanted.file.home, &mut claims.service, poll)?.pop();
         self.0 = Some((conn, Instant::now()));
         Ok(received.map(|(it, copy)| (copy, it.content.kind)))
     }

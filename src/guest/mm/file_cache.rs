@@ -7,11 +7,12 @@ use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use crate::cache::protocol::OpenFile;
 use crate::guest::host::lock;
 use crate::guest::mm::downloads::{Claims, Downloads, MIN_PROGRAM};
-use crate::guest::task::{Current, FileStat, Task, batched, padded};
+use crate::guest::task::{Current, FileStat, batched, padded};
 use crate::image::capture::copies;
 use crate::image::format::calls::{self, Calls};
 use crate::image::transfer::cached_files::{self, BUILT};
@@ -27,6 +28,8 @@ const MAX_ENTRIES: usize = 512;
 /// Only the dynamic loader sets this flag.
 pub(super) const MAP_DENYWRITE: u64 = 0x800;
 const READ_SIZE: u64 = 256 << 10;
+/// The longest wait for another guest's copy of a small library. That guest may have been stopped.
+const MAX_SMALL_WAIT: Duration = Duration::from_secs(1);
 
 struct Entry {
     file: HomeFile,
@@ -115,50 +118,64 @@ impl MappedFileCache {
     /// pool load the same libraries at the same time.
     pub(super) fn get_or_lock(
         &self,
-        task: &Task,
+        current: &mut Current,
         file: &HomeFile,
         offsets: &Range<u64>,
         is_library: bool,
         claims: &mut Claims,
     ) -> io::Result<Option<Backing>> {
-        let copy = self.get(task, file, offsets.end)?;
+        let copy = self.get(file, offsets.end, || current.control().contents(file))?;
         // Only a copy of the start of a file can be cached.
-        let may_wait = self.may_wait_for(offsets.end) && (is_library || offsets.end >= MIN_PROGRAM);
-        if copy.is_some() || offsets.start > 0 || !may_wait {
+        if copy.is_some() || offsets.start > 0 {
             return Ok(copy);
         }
-        claims.lock(task, file)?;
+        let deadline = match offsets.end {
+            MIN_PROGRAM.. => None,
+            _ if is_library && self.may_share(current, file)? => {
+                Some(Instant::now() + MAX_SMALL_WAIT)
+            }
+            _ => return Ok(None),
+        };
+        claims.lock(current, file, deadline)?;
         if claims.has_failed() {
             self.is_mosd_silent.store(true, Ordering::Relaxed);
-            return self.get(task, file, offsets.end);
+            return self.get(file, offsets.end, || current.control().contents(file));
         }
         // A lookup that timed out would waste the wait.
-        if let Some(contents) = task.control().await_contents(file) {
-            self.insert(file, contents);
+        let copy = self.get(file, offsets.end, || current.control().await_contents(file))?;
+        if copy.is_some() {
+            *claims = Claims::default();
         }
-        self.get_own(file, offsets.end)
+        Ok(copy)
     }
 
-    fn may_wait_for(&self, size: u64) -> bool {
-        size >= MIN_PROGRAM || !self.is_mosd_silent.load(Ordering::Relaxed)
+    /// Whether other guests could get the caller's copy of a file. They would otherwise fetch it in turn.
+    fn may_share(&self, current: &mut Current, file: &HomeFile) -> io::Result<bool> {
+        let has_room = lock(&self.entries).len() < MAX_ENTRIES;
+        Ok(has_room
+            && !self.is_mosd_silent.load(Ordering::Relaxed)
+            && !cached_files::is_ambiguous(file)
+            && has_stable_ctime(current, file)?)
     }
 
     /// This node's copy of a file, if it extends to `end`.
-    fn get(&self, task: &Task, file: &HomeFile, end: u64) -> io::Result<Option<Backing>> {
-        if let Some(copy) = self.get_own(file, end)? {
-            return Ok(Some(copy));
+    fn get(
+        &self,
+        file: &HomeFile,
+        end: u64,
+        ask_mosd: impl FnOnce() -> Option<File>,
+    ) -> io::Result<Option<Backing>> {
+        if let Some(contents) = self.with_entry(file, |entry| entry.contents.try_clone()) {
+            let copy = Backing::of(contents?)?;
+            if copy.reaches(end) {
+                return Ok(Some(copy));
+            }
         }
-        let Some(contents) = task.control().contents(file) else {
+        let Some(contents) = ask_mosd() else {
             return Ok(None);
         };
         self.insert(file, contents.try_clone()?);
         Ok(Some(Backing::of(contents)?).filter(|copy| copy.reaches(end)))
-    }
-
-    fn get_own(&self, file: &HomeFile, end: u64) -> io::Result<Option<Backing>> {
-        let contents = self.with_entry(file, |entry| entry.contents.try_clone());
-        let copy = contents.map(|it| Backing::of(it?)).transpose()?;
-        Ok(copy.filter(|it| it.reaches(end)))
     }
 
     /// Caches a copy of the start of a file, if the file is unlikely to change unnoticed.
@@ -168,6 +185,7 @@ impl MappedFileCache {
         is_runtime_data: bool,
         file: &HomeFile,
         copy: &Backing,
+        is_claimed: bool,
     ) -> io::Result<()> {
         let is_binary = BUILT.iter().any(|magic| copy.begins_with(magic));
         if !(is_binary || is_runtime_data) || !has_stable_ctime(current, file)? {
@@ -178,7 +196,7 @@ impl MappedFileCache {
         let local_fd = contents.as_raw_fd();
         if self.insert(file, contents) {
             current.control().keep(file, local_fd);
-            if self.may_wait_for(copy.size()) {
+            if is_claimed {
                 // After this reply, those who wait for the caller's claim find the file.
                 current.control().await_contents(file);
             }
@@ -258,7 +276,7 @@ impl MappedFileCache {
         }
         let copy = fetch(current, fd, file, end);
         if let Ok(copy) = &copy {
-            self.offer(current, is_runtime_data, file, copy)?;
+            self.offer(current, is_runtime_data, file, copy, claims.is_locked())?;
         }
         current.close_at_home(fd)?;
         copy

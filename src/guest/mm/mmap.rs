@@ -59,6 +59,8 @@ struct LocalCopy<'a> {
     sharing: u64,
     source: &'a Source,
     is_complete: bool,
+    /// Other guests wait for this copy.
+    is_claimed: bool,
 }
 
 /// The status of an open file, which the file cache keeps for its next `mmap`.
@@ -243,6 +245,7 @@ impl Memory {
             sharing,
             source,
             is_complete,
+            is_claimed: claims.is_locked(),
         };
         let result = self.map_by_injection(current, call, &mut copy)?;
         current.inject(abi::SYS_CLOSE, [local_fd.arg()])?;
@@ -416,8 +419,13 @@ impl Memory {
         }
         copy.backing.seal(false)?;
         if is_private && offset == 0 {
-            self.cache
-                .offer(current, is_runtime_data, file, &copy.backing)?;
+            self.cache.offer(
+                current,
+                is_runtime_data,
+                file,
+                &copy.backing,
+                copy.is_claimed,
+            )?;
         }
         Ok(false)
     }
