@@ -7,6 +7,8 @@ machine 3
 # The machines share a kernel, so each would count the processes of the others as its load.
 sed 's/^procs_running .*/procs_running 1/' /proc/stat >/run/bed/stat
 for m in 1 2 3; do on $m mount -n --bind /run/bed/stat /proc/stat; done
+# A checkpoint would warn of the files that other tests have there.
+mount -n -t tmpfs shm /dev/shm
 # A user namespace can mount /proc only if one is fully visible.
 mkdir /run/bed/proc
 mount -n -t proc proc /run/bed/proc
