@@ -1,10 +1,7 @@
 //! `mos up` and `mos down` with unusual hosts and failures.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-
 use crate::support::require;
-use crate::support::up::{expect, expect_long};
+use crate::support::up::{MemoryGroup, expect, expect_long};
 
 #[test]
 fn unusual_hosts_work_and_bad_ones_are_reported() {
@@ -290,28 +287,13 @@ fn home_keeps_nothing_of_the_nodes_that_have_left() {
 
 #[test]
 fn workers_wait_for_a_node_without_filling_home() {
-    struct Group(PathBuf);
-    impl Drop for Group {
-        fn drop(&mut self) {
-            let _ = fs::remove_dir(&self.0);
-        }
-    }
-    let (parent, limit) = match Path::new("/sys/fs/cgroup/memory").exists() {
-        true => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
-        false => ("/sys/fs/cgroup", "memory.max"),
-    };
-    let group = Group(Path::new(parent).join(format!("mos-waits-{}", std::process::id())));
-    let limit = group.0.join(limit);
-    if require::that(
-        fs::create_dir(&group.0).is_ok() && limit.exists(),
-        "a memory cgroup (root)",
-    ) {
+    if let Some(group) = MemoryGroup::create("waits") {
         let lines = [
             "eight workers wait on a small home",
             "Ctrl-C ends a worker that is larger than home",
             "workers take turns",
             "a full disk is reported",
         ];
-        expect_long("waits", &[("LIMIT_FILE", limit.to_str().unwrap())], &lines);
+        expect_long("waits", &[("LIMIT_FILE", group.limit_file())], &lines);
     }
 }

@@ -74,6 +74,26 @@ fn a_saved_job_continues_in_other_allocations() {
 }
 
 #[test]
+fn real_jobs_are_stopped_and_continued() {
+    let tools = ["slurmctld", "slurmd", "sbatch", "munged", "make", "Rscript"];
+    if require::root()
+        && require::tools(&tools)
+        && let Some(group) = up::MemoryGroup::create("continuing")
+    {
+        let lines = [
+            "python3 grid.py: stopped three times",
+            "python3 lines.py: stopped three times",
+            "Rscript apply.R: stopped three times",
+            "make -sf pipes.mk: stopped three times",
+            "it continues after a crash of its home",
+            "a job that is larger than its home continues",
+        ];
+        let variables = [("PART", "continuing"), ("LIMIT_FILE", group.limit_file())];
+        up::expect_long("sbatch", &variables, &lines);
+    }
+}
+
+#[test]
 fn jobs_are_submitted_from_a_laptop() {
     let lines = [
         "a rejection is reported",
