@@ -137,8 +137,7 @@ fn build_stage(out: &Path) -> io::Result<()> {
 /// Scripts for the linker: where it looks for a shared library, it finds the order to take the archive.
 fn write_scripts(out: &Path) -> io::Result<()> {
     for (shared, archive) in LIBRARIES {
-        // libc.a needs the compiler's libraries. GNU ld, the default before Rust 1.90, does not search
-        // earlier archives again.
+        // libc.a needs the compiler's libraries, and GNU ld does not search earlier archives again.
         let script = format!("GROUP(-l:lib{archive}.a -l:libgcc.a -l:libgcc_eh.a)\n");
         fs::write(out.join(format!("lib{shared}.so")), script)?;
     }

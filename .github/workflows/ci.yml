@@ -18,7 +18,7 @@ jobs:
       # .ci/run needs Debian, and root with the right to create namespaces.
       - name: Lint and test
         run: >
-          docker run --rm --init --privileged -v "$PWD:/mos" -w /mos rust:1-bookworm sh -ec '
+          docker run --rm --init --privileged -v "$PWD:/mos" -w /mos rust:1.100-bookworm sh -ec '
           git config --global safe.directory /mos;
           rustup component add clippy rustfmt;
           .ci/run'
@@ -30,14 +30,14 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [version, user, shared, seeded, generated, python, msrv, upgrades, services, packages, vms, compare, stress, system]
+        stage: [version, user, shared, seeded, generated, python, upgrades, services, packages, vms, compare, stress, system]
     steps:
       - uses: actions/checkout@v4
         with:
           # The compatibility tests build earlier releases, and the version is compared with all tags.
           fetch-depth: 0
           persist-credentials: false
-      - if: matrix.stage == 'python' || matrix.stage == 'msrv'
+      - if: matrix.stage == 'python'
         uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: ${{ github.workspace }}/target/tools/bin/micromamba
@@ -45,7 +45,7 @@ jobs:
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - name: Check
         run: >
-          docker run --rm --init --privileged -v "$PWD:/mos" -w /mos rust:1-bookworm sh -ec '
+          docker run --rm --init --privileged -v "$PWD:/mos" -w /mos rust:1.100-bookworm sh -ec '
           git config --global safe.directory /mos;
           PATH=$PATH:/mos/target/tools/bin .ci/release ${{ matrix.stage }}'
 

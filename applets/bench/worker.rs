@@ -151,11 +151,11 @@ impl Worker {
     fn fill(&mut self, bytes: u64) -> u64 {
         let mut state = 0x9e37_79b9_7f4a_7c15u64;
         self.memory = vec![0; bytes as usize];
-        for word in self.memory.chunks_exact_mut(8) {
+        for word in self.memory.as_chunks_mut::<8>().0 {
             state ^= state << 13;
             state ^= state >> 7;
             state ^= state << 17;
-            word.copy_from_slice(&state.to_le_bytes());
+            *word = state.to_le_bytes();
         }
         self.sum()
     }

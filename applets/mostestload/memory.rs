@@ -51,10 +51,10 @@ impl Memory {
             let from = memory.bytes.len();
             memory.bytes.resize(size.min(from + PIECE), SAME);
             if let Some(words) = &mut words {
-                let places = memory.bytes[from..].chunks_exact_mut(8);
+                let places = memory.bytes[from..].as_chunks_mut::<8>().0.iter_mut();
                 places
                     .zip(words)
-                    .for_each(|(place, word)| place.copy_from_slice(&word.to_ne_bytes()));
+                    .for_each(|(place, word)| *place = word.to_ne_bytes());
             }
             memory.check_time += match of_piece {
                 Some(time) => time,
@@ -88,8 +88,8 @@ impl Memory {
     pub fn check(&self) -> io::Result<()> {
         let right = match self.seed {
             Some(seed) => {
-                let words = self.bytes.chunks_exact(8).zip(pattern(seed));
-                words.into_iter().all(|(is, was)| is == was.to_ne_bytes())
+                let words = self.bytes.as_chunks::<8>().0.iter().zip(pattern(seed));
+                words.into_iter().all(|(is, was)| *is == was.to_ne_bytes())
             }
             // Each is as the one before it, which is found much faster than one by one.
             None => self

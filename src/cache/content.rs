@@ -70,7 +70,11 @@ pub(crate) fn loadable_len(file: &File) -> Option<u64> {
         return None;
     }
     let (mut base, mut len) = (None, 0);
-    let headers = page.get(e_phoff as usize..)?.chunks_exact(PHDR_LEN);
+    let headers = page
+        .get(e_phoff as usize..)?
+        .as_chunks::<PHDR_LEN>()
+        .0
+        .iter();
     for header in headers.take(e_phnum.into()) {
         if word32(header, 0) == libc::PT_LOAD {
             let [offset, vaddr, memsz] = [8, 16, 40].map(|at| word64(header, at));

@@ -1,6 +1,6 @@
 //! What this CPU can do, as far as a moving process must care.
 
-use std::arch::x86_64::{__cpuid_count, _xgetbv, CpuidResult};
+use std::arch::x86_64::{__cpuid_count as cpuid, _xgetbv};
 
 /// The most that an XSAVE area may take.
 pub const MAX_XSAVE: usize = 65536;
@@ -41,12 +41,6 @@ const PLACES: [(u32, u32, Reg); FEATURE_WORDS] = [
     (0x8000_0001, 0, Reg::Edx),
     (0x8000_0008, 0, Reg::Ebx),
 ];
-
-#[allow(unused_unsafe, reason = "the intrinsic is unsafe in Rust 1.88")]
-fn cpuid(leaf: u32, subleaf: u32) -> CpuidResult {
-    // SAFETY: every x86-64 CPU has the instruction.
-    unsafe { __cpuid_count(leaf, subleaf) }
-}
 
 /// CPUID's words about instructions, all bits as they are: leaf 1 (ECX), 7 (EBX, ECX, EDX), 7.1 (EAX, EDX), 0xd.1 (EAX), 0x80000001
 /// (ECX, EDX) and 0x80000008 (EBX). A word that this CPU does not have is 0.

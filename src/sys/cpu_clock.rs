@@ -71,8 +71,8 @@ pub fn code(call: u64, elsewhere: &Elsewhere, most: usize) -> Vec<u8> {
     let numbers = u64::from(elsewhere.pid as u32) | (threads.len() as u64) << 32;
     let words = [call, call + SYSCALL_LEN, numbers, elsewhere.process];
     let at = offset(&raw const mos_clock_data);
-    for (place, word) in code[at..].chunks_exact_mut(8).zip(words) {
-        place.copy_from_slice(&word.to_le_bytes());
+    for (place, word) in code[at..].as_chunks_mut::<8>().0.iter_mut().zip(words) {
+        *place = word.to_le_bytes();
     }
     for (tid, ns) in threads {
         code.extend_from_slice(&u64::from(tid as u32).to_le_bytes());

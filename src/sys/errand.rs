@@ -43,8 +43,8 @@ pub fn code(back: &Regs, mask: u64, calls: &[RawCall]) -> Vec<u8> {
     let calls = calls.flat_map(|(nr, args)| [&[*nr][..], args].concat());
     let words = general.iter().copied().chain(others).chain(calls);
     let at = data as usize - begin as usize;
-    for (place, word) in code[at..].chunks_exact_mut(8).zip(words) {
-        place.copy_from_slice(&word.to_le_bytes());
+    for (place, word) in code[at..].as_chunks_mut::<8>().0.iter_mut().zip(words) {
+        *place = word.to_le_bytes();
     }
     code
 }
@@ -56,8 +56,8 @@ pub fn back(code: &[u8]) -> Option<Regs> {
     let at = data as usize - begin as usize;
     // SAFETY: as in `code`.
     let ours = unsafe { std::slice::from_raw_parts(begin, at) };
-    let words = code.strip_prefix(ours)?.chunks_exact(8);
-    let mut words = words.map(|word| u64::from_le_bytes(word.try_into().unwrap_or_default()));
+    let words = code.strip_prefix(ours)?.as_chunks::<8>().0.iter();
+    let mut words = words.map(|word| u64::from_le_bytes(*word));
     let mut regs = [0; REGS];
     for place in (0..15).chain([index::RIP, index::EFLAGS, index::RSP]) {
         regs[place] = words.next()?;

@@ -151,7 +151,7 @@ fn parse_swapped(smaps: &str) -> Vec<(u64, u64)> {
     let (mut found, mut at) = (Vec::new(), None);
     for line in smaps.lines() {
         if let Some(map) = parse_mapping(line) {
-            at = Some((map.start, map.end)).filter(|_| map.shared);
+            at = map.shared.then_some((map.start, map.end));
         } else if line
             .strip_prefix("Swap:")
             .is_some_and(|size| size.trim() != "0 kB")

@@ -130,8 +130,10 @@ fn hash_table(tid: i32, base: u64) -> Option<u64> {
     let len = len.min(MAX_DYNAMIC_LEN) as usize;
     let dynamic = mem::read_vec(tid, bias.checked_add(address)?, len).ok()?;
     let entry = dynamic
-        .chunks_exact(16)
-        .find(|it| word64(it, 0) == DT_GNU_HASH)?;
+        .as_chunks::<16>()
+        .0
+        .iter()
+        .find(|it| word64(*it, 0) == DT_GNU_HASH)?;
     // glibc relocates this entry, and musl does not.
     let table = word64(entry, 8);
     Some(if table < base { table + bias } else { table })

@@ -370,8 +370,8 @@ impl Pagemap {
             }
             self.0
                 .read_exact_at(&mut words[..pages * 8], at / PAGE * 8)?;
-            for word in words[..pages * 8].chunks_exact(8) {
-                let word = u64::from_le_bytes(word.try_into().expect("eight bytes"));
+            for word in words[..pages * 8].as_chunks::<8>().0 {
+                let word = u64::from_le_bytes(*word);
                 let there = word & (MAP_PRESENT | MAP_SWAPPED) != 0;
                 if there && (want != Want::Own || word & MAP_FILE == 0) {
                     push(&mut found, at, at + PAGE);

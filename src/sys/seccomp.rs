@@ -234,7 +234,9 @@ fn accepts(flags: u64) -> bool {
 pub fn install(program: &[u8]) -> io::Result<Listener> {
     let flags = install_flags()?;
     let instructions: Vec<libc::sock_filter> = program
-        .chunks_exact(INSTRUCTION)
+        .as_chunks::<INSTRUCTION>()
+        .0
+        .iter()
         .map(|word| libc::sock_filter {
             code: u16::from_le_bytes([word[0], word[1]]),
             jt: word[2],
@@ -436,8 +438,8 @@ mod tests {
         let mut data = [0u8; 64];
         data[..4].copy_from_slice(&nr.to_le_bytes());
         data[4..8].copy_from_slice(&AUDIT_ARCH_X86_64.to_le_bytes());
-        for (chunk, arg) in data[16..].chunks_exact_mut(8).zip(args) {
-            chunk.copy_from_slice(&arg.to_le_bytes());
+        for (chunk, arg) in data[16..].as_chunks_mut::<8>().0.iter_mut().zip(args) {
+            *chunk = arg.to_le_bytes();
         }
         let (mut at, mut acc) = (0, 0u32);
         loop {

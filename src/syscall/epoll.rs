@@ -27,10 +27,14 @@ impl Readiness {
     pub const LEN: usize = 12;
 
     pub fn all(bytes: &[u8]) -> impl Iterator<Item = Readiness> {
-        bytes.chunks_exact(Readiness::LEN).map(|one| Readiness {
-            events: word32(one, 0),
-            data: word64(one, 4),
-        })
+        bytes
+            .as_chunks::<{ Readiness::LEN }>()
+            .0
+            .iter()
+            .map(|one| Readiness {
+                events: word32(one, 0),
+                data: word64(one, 4),
+            })
     }
 
     pub fn at(mem: &dyn GuestMemory, addr: u64) -> Option<Readiness> {

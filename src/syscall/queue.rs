@@ -53,8 +53,11 @@ pub(crate) fn written_by(forward: &Forward) -> &[u8] {
 }
 
 pub(crate) fn transfers_of(forward: &Forward) -> Vec<Transfer> {
-    let transfers = forward.input[written_by(forward).len()..].chunks_exact(TRANSFER_LEN);
-    Vec::from_iter(transfers.map(parse_transfer))
+    let transfers = forward.input[written_by(forward).len()..]
+        .as_chunks::<TRANSFER_LEN>()
+        .0
+        .iter();
+    Vec::from_iter(transfers.map(|it| parse_transfer(it)))
 }
 
 /// Has the reply repeat `note` between the transfers and the data that is read.

@@ -218,7 +218,9 @@ mod tests {
     fn words(mem: &Plain) -> Vec<u64> {
         mem.0
             .borrow()
-            .chunks_exact(8)
+            .as_chunks::<8>()
+            .0
+            .iter()
             .map(|word| word64(word, 0))
             .collect()
     }

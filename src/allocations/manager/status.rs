@@ -97,7 +97,7 @@ impl Manager {
         let why = Vec::from_iter(reasons).join(", ");
         let mut line = format!("{} pending", count(jobs, "job is", "jobs are"));
         if why.is_empty() && self.started.is_none() {
-            return Some((why, line)).filter(|_| !self.options.has_command);
+            return (!self.options.has_command).then_some((why, line));
         }
         line.extend((!why.is_empty()).then(|| format!(" ({why})")));
         line.extend(start.map(|it| format!("; Slurm expects a start at {it}")));

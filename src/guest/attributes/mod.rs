@@ -178,7 +178,11 @@ pub fn sync_scheduling(task: &mut Task) -> io::Result<()> {
         return Ok(());
     };
     let ceiling = Scheduling::of(0)?;
-    for (thread, replies) in task.threads_mut().iter_mut().zip(replies.chunks_exact(2)) {
+    for (thread, replies) in task
+        .threads_mut()
+        .iter_mut()
+        .zip(replies.as_chunks::<2>().0)
+    {
         let (tid, priority, policy) = (thread.tid(), replies[0].0, replies[1].0);
         let Ok(now) = Scheduling::of(tid.0) else {
             continue;

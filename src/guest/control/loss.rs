@@ -32,7 +32,7 @@ pub(crate) fn count_oom_kills() {
 /// The cause of a guest's death. The host intercepts all other signals.
 pub(crate) fn cause_of_death() -> &'static str {
     let total = oom_kills().unwrap_or(0);
-    match KNOWN_OOM_KILLS.fetch_update(Relaxed, Relaxed, |it| (it < total).then(|| it + 1)) {
+    match KNOWN_OOM_KILLS.try_update(Relaxed, Relaxed, |it| (it < total).then(|| it + 1)) {
         Ok(_) => OUT_OF_MEMORY,
         Err(_) => "it was killed there by SIGKILL",
     }

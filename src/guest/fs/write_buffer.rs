@@ -67,7 +67,7 @@ impl Buffered {
 /// Divides `len` bytes at both ends of each write in `table`, whose positions start at `origin`.
 /// The guest records a write before it makes it, and can overwrite the table.
 fn piece_ends(table: &[u8], origin: usize, len: usize) -> Vec<usize> {
-    let writes = table.chunks_exact(LAST_WRITE_LEN);
+    let writes = table.as_chunks::<LAST_WRITE_LEN>().0.iter();
     let edges = writes.flat_map(|entry| {
         let [start, len] = [0, 4].map(|at| word32(entry, at) as usize);
         [start, start + len].map(|it| it.saturating_sub(origin))

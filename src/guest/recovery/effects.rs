@@ -55,7 +55,7 @@ pub(super) fn new_file(current: &Current, call: &Syscall) -> Option<(Fd, Vec<u8>
         (abi::SYS_CREAT, [path, ..]) => (Fd(abi::AT_FDCWD), path, abi::O_CREAT),
         _ => return None,
     };
-    let path = Some(path).filter(|_| flags & abi::O_CREAT != 0 && !may_open_interface(call))?;
+    let path = (flags & abi::O_CREAT != 0 && !may_open_interface(call)).then_some(path)?;
     let path = current.memory().read_cstr(path, libc::PATH_MAX as usize);
     Some((directory, path.ok()?))
 }

@@ -111,7 +111,12 @@ fn received(header: u64, memory: &impl GuestMemory) -> Option<u64> {
         let len = word64(rest, 0) as usize;
         let data = rest.get(CMSGHDR_LEN..len)?;
         if (word32(rest, 8), word32(rest, 12)) == RIGHTS {
-            return data.chunks_exact(4).map(|fd| word32(fd, 0).into()).max();
+            return data
+                .as_chunks::<4>()
+                .0
+                .iter()
+                .map(|fd| word32(fd, 0).into())
+                .max();
         }
         rest = rest.get(len.next_multiple_of(8)..)?;
     }

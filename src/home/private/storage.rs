@@ -125,7 +125,7 @@ impl Storage {
     pub fn takes(&self, bytes: u64) -> bool {
         let rest = |room: u64| room.checked_sub(bytes);
         self.room
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, rest)
             .is_ok()
     }
 

@@ -34,7 +34,7 @@ impl Key {
 
     /// That of each page in `contents`.
     pub fn digests<'a>(&'a self, contents: &'a [u8]) -> impl Iterator<Item = Digest> + 'a {
-        let pages = contents.chunks_exact(PAGE as usize);
+        let pages = contents.as_chunks::<{ PAGE as usize }>().0.iter();
         pages.map(|page| self.digest(page))
     }
 

@@ -128,7 +128,7 @@ pub fn run_list(injector: &mut Injector, base: u64, calls: &[Chore]) -> io::Resu
             ..saved.at(base + LOOP)
         })?;
         mem::read_exact(pid, base + LIST, &mut list)?;
-        for (call, done) in chunk.iter().zip(list.chunks_exact(CALL_LEN)) {
+        for (call, done) in chunk.iter().zip(list.as_chunks::<CALL_LEN>().0) {
             let result = u64::from_le_bytes(done[56..].try_into().expect("eight bytes"));
             check(call, result)?;
             results.push(result);

@@ -126,7 +126,7 @@ pub fn read_head(conn: &mut impl Read) -> io::Result<Option<Head>> {
     conn.read_exact(&mut table)?;
     let mut pieces = Vec::with_capacity(count);
     let mut sum = 0;
-    for entry in table.chunks_exact(PIECE) {
+    for entry in table.as_chunks::<PIECE>().0 {
         let addr = u64::from_le_bytes(entry[..8].try_into().expect("eight bytes"));
         let (len, what) = (number(&entry[8..12]), number(&entry[12..]));
         if len == 0

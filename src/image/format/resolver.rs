@@ -170,7 +170,11 @@ impl Linker {
         // The trampolines make their call with the stack aligned to 64 bytes.
         let mut stack = [0; LOOKUP_STACK];
         let len = mem::read(self.pid, regs.rsp | 56, &mut stack).unwrap_or(0);
-        let mut slots = stack[..len].chunks_exact(64).map(|it| word64(it, 0));
+        let mut slots = stack[..len]
+            .as_chunks::<64>()
+            .0
+            .iter()
+            .map(|it| word64(it, 0));
         Ok(in_trampoline(regs.rip) || slots.any(in_trampoline))
     }
 }

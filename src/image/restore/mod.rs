@@ -371,7 +371,7 @@ impl GuestBuilder {
     fn clear_and_map(&mut self, program: &Program, spared: Option<Range>) -> io::Result<()> {
         let own = areas::areas(self.empty.pid)?;
         let same_code = vdso::hash(self.empty.pid, &own)? == program.vdso_hash;
-        let taken = Some(&own).filter(|_| same_code && self.has_home_clocks());
+        let taken = (same_code && self.has_home_clocks()).then_some(&own);
         let (mut calls, has_own) = cleared(taken, &program.areas, self.stub, spared);
         self.has_own_vdso = has_own;
         if !has_own {

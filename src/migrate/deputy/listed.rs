@@ -136,7 +136,7 @@ impl Deputy {
         };
         let (_, out) = self.rpc(&request, &input)?;
         let (results, mut rooms) = out.split_at(lines.len() * LISTED_LEN + 8);
-        let done = results.chunks_exact(LISTED_LEN).zip(lines);
+        let done = results.as_chunks::<LISTED_LEN>().0.iter().zip(lines);
         let done = done.map(|(entry, line)| {
             let (own, rest) = rooms.split_at(room(line));
             rooms = rest;

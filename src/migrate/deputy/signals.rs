@@ -54,7 +54,7 @@ impl Deputy {
             ..Request::default()
         };
         let (_, out) = self.rpc(&request, &[])?;
-        Ok(out.chunks_exact(32).map(words).collect())
+        Ok(out.as_chunks::<32>().0.iter().map(|it| words(it)).collect())
     }
 
     /// Sets all 64 signal actions (SIGKILL's and SIGSTOP's are skipped).

@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{
-    FileAttr, FileType, Generation, INodeNo, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry,
-    TimeOrNow,
+    FileAttr, FileType, Generation, INodeNo, LockType, Mode, ReplyAttr, ReplyData, ReplyEmpty,
+    ReplyEntry, ReplyLock, TimeOrNow,
 };
 
 use super::cache::TTL;
@@ -27,6 +27,24 @@ pub fn file_type(attr: &Attr) -> FileType {
         libc::S_IFBLK => FileType::BlockDevice,
         _ => FileType::RegularFile,
     }
+}
+
+pub fn permissions(mode: Mode) -> u32 {
+    mode.bits().into()
+}
+
+/// The value of `st_mode`.
+pub fn mode(kind: FileType, mode: Mode) -> u32 {
+    let kind = match kind {
+        FileType::Directory => libc::S_IFDIR,
+        FileType::Symlink => libc::S_IFLNK,
+        FileType::NamedPipe => libc::S_IFIFO,
+        FileType::Socket => libc::S_IFSOCK,
+        FileType::CharDevice => libc::S_IFCHR,
+        FileType::BlockDevice => libc::S_IFBLK,
+        FileType::RegularFile => libc::S_IFREG,
+    };
+    kind | permissions(mode)
 }
 
 pub fn file_attr(owners: &Owners, attr: &Attr) -> FileAttr {
@@ -75,17 +93,28 @@ pub fn new_time(time: Option<TimeOrNow>) -> Time {
     )
 }
 
-pub fn record_lock(kind: i32, start: u64, last: u64) -> RecordLock {
+pub fn record_lock(kind: LockType, start: u64, last: u64) -> RecordLock {
+    let kind = match kind {
+        LockType::Read => libc::F_RDLCK,
+        LockType::Write => libc::F_WRLCK,
+        LockType::Unlock => libc::F_UNLCK,
+    };
     let start = start as i64;
     let len = (last as i64).checked_add(1).map_or(0, |end| end - start);
     RecordLock { kind, start, len }
 }
 
-pub fn last_byte(lock: RecordLock) -> u64 {
-    match lock.len {
+pub fn locked(reply: ReplyLock, lock: RecordLock) {
+    let kind = match lock.kind {
+        libc::F_RDLCK => LockType::Read,
+        libc::F_UNLCK => LockType::Unlock,
+        _ => LockType::Write,
+    };
+    let last = match lock.len {
         0 => i64::MAX as u64,
         len => (lock.start + (len - 1)) as u64,
-    }
+    };
+    reply.locked(lock.start as u64, last, kind, 0);
 }
 
 pub fn empty(reply: ReplyEmpty, result: Result<()>) {

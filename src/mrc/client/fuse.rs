@@ -4,13 +4,14 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use fuser::{
-    AccessFlags, BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo,
-    InitFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen, ReplyStatfs,
-    ReplyWrite, Request as Call, RequestId, TimeOrNow, WriteFlags,
+    AccessFlags, Errno, FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags, Generation,
+    INodeNo, InitFlags, KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags,
+    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock,
+    ReplyOpen, ReplyStatfs, ReplyWrite, Request as Call, RequestId, SecurityContext, SetAttr,
+    TimeOrNow, WriteFlags,
 };
 
 use super::locks::LockRequest;
@@ -27,6 +28,8 @@ impl Filesystem for Adapter {
         if config.add_capabilities(needed).is_err() || config.set_max_write(MAX_DATA).is_err() {
             return Err(io::Error::other("the kernel's FUSE driver is too old"));
         }
+        // With it, the parts of one direct write could arrive out of order.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         Ok(())
     }
 
@@ -55,21 +58,20 @@ impl Filesystem for Adapter {
         &self,
         call: &Call,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        wanted: SetAttr,
         fh: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         _: bool,
         reply: ReplyAttr,
     ) {
+        let SetAttr {
+            uid,
+            gid,
+            size,
+            atime,
+            mtime,
+            ..
+        } = wanted;
+        let mode = wanted.mode.map(convert::permissions);
         // Truncation sets the times itself, and does not require owning the file.
         let sets_times = size.is_none() && atime.or(mtime).is_some();
         let times = sets_times.then(|| [atime, mtime].map(convert::new_time));
@@ -106,13 +108,15 @@ impl Filesystem for Adapter {
         _: &Call,
         dir: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
+        kind: FileType,
+        mode: Mode,
+        _: Mode,
         _: u32,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let new = NewFile::Node(mode);
+        let new = NewFile::Node(convert::mode(kind, mode));
         convert::entry(
             &self.0.owners,
             reply,
@@ -125,12 +129,13 @@ impl Filesystem for Adapter {
         _: &Call,
         dir: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
+        mode: Mode,
+        _: Mode,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let new = NewFile::Node(mode | libc::S_IFDIR);
+        let new = NewFile::Node(convert::mode(FileType::Directory, mode));
         convert::entry(
             &self.0.owners,
             reply,
@@ -145,6 +150,7 @@ impl Filesystem for Adapter {
         name: &OsStr,
         text: &Path,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let new = NewFile::Symlink(text.into());
@@ -199,13 +205,15 @@ impl Filesystem for Adapter {
         call: &Call,
         dir: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
-        flags: i32,
+        mode: Mode,
+        _: Mode,
+        OpenFlags(flags): OpenFlags,
         _: bool,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
+        let mode = convert::mode(FileType::RegularFile, mode);
         match self.0.create(call.pid(), (dir.0, name.into()), flags, mode) {
             Ok(((attr, generation), handle, flags)) => {
                 let (attr, fh) = (
@@ -266,10 +274,10 @@ impl Filesystem for Adapter {
         FileHandle(handle): FileHandle,
         offset: u64,
         len: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        convert::empty(reply, self.0.allocate(handle, mode, offset, len));
+        convert::empty(reply, self.0.allocate(handle, mode.bits(), offset, len));
     }
 
     fn flush(&self, _: &Call, _: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
@@ -352,13 +360,12 @@ impl Filesystem for Adapter {
         owner: LockOwner,
         start: u64,
         last: u64,
-        kind: i32,
-        _: u32,
+        kind: LockType,
         reply: ReplyLock,
     ) {
         let lock = convert::record_lock(kind, start, last);
         match self.0.test_lock(ino.0, fh.0, owner.0, lock) {
-            Ok(lock) => reply.locked(lock.start as u64, convert::last_byte(lock), lock.kind, 0),
+            Ok(lock) => convert::locked(reply, lock),
             Err(errno) => reply.error(errno),
         }
     }
@@ -371,7 +378,7 @@ impl Filesystem for Adapter {
         owner: LockOwner,
         start: u64,
         last: u64,
-        kind: i32,
+        kind: LockType,
         _: u32,
         wait: bool,
         reply: ReplyEmpty,
@@ -393,7 +400,7 @@ impl Filesystem for Adapter {
         ino: INodeNo,
         fh: FileHandle,
         _: LockOwner,
-        kind: i32,
+        kind: LockType,
         _: u32,
         wait: bool,
         reply: ReplyEmpty,

@@ -138,7 +138,12 @@ fn encode_reply(trees: &[u64]) -> Vec<u8> {
 
 fn decode_reply(note: &[u8]) -> Vec<u64> {
     let trees = note.strip_prefix(REPLY).unwrap_or_default();
-    trees.chunks_exact(8).map(|tree| word64(tree, 0)).collect()
+    trees
+        .as_chunks::<8>()
+        .0
+        .iter()
+        .map(|tree| word64(tree, 0))
+        .collect()
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ pub fn parse_token(text: &str) -> Option<Token> {
         return None;
     }
     let mut token = [0; TOKEN_LEN];
-    for (byte, digits) in token.iter_mut().zip(bytes.chunks_exact(2)) {
+    for (byte, digits) in token.iter_mut().zip(bytes.as_chunks::<2>().0) {
         *byte = u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
     }
     Some(token)

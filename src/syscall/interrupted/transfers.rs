@@ -194,7 +194,12 @@ mod tests {
         let rest = |nr, args: [u64; 4], done| {
             let [a, b, c, d] = args;
             let rest = mem.rest_of_transfer(nr, &[a, b, c, d, 0, 0], done, 0x9000)?;
-            let words = rest.input.chunks_exact(8).map(|word| word64(word, 0));
+            let words = rest
+                .input
+                .as_chunks::<8>()
+                .0
+                .iter()
+                .map(|word| word64(word, 0));
             Some((rest.args[1], rest.args[2], words.collect::<Vec<u64>>()))
         };
         assert_eq!(

@@ -105,7 +105,7 @@ pub fn sendmmsg(mut pack: Pack) -> Plan {
         let array = pack.in_out(raw.clone());
         pack.point_arg(1, array);
         let mut sum = 0;
-        for (index, message) in raw.chunks_exact(MMSGHDR).enumerate() {
+        for (index, message) in raw.as_chunks::<MMSGHDR>().0.iter().enumerate() {
             let at = index * MMSGHDR;
             sum += send_one(&mut pack, array, at, message).0;
             pack.give(
@@ -190,9 +190,9 @@ fn without_channel(pack: &Pack, mut data: Vec<u8>) -> Vec<u8> {
             break;
         }
         if (word32(&data, at + 8), word32(&data, at + 12)) == (SOL_SOCKET, SCM_RIGHTS) {
-            for fd in data[at + HEADER..at + len].chunks_exact_mut(4) {
+            for fd in data[at + HEADER..at + len].as_chunks_mut::<4>().0 {
                 if pack.concerns(word32(fd, 0) as i32) {
-                    fd.copy_from_slice(&(NO_FD as u32).to_le_bytes());
+                    *fd = (NO_FD as u32).to_le_bytes();
                 }
             }
         }
@@ -235,7 +235,7 @@ pub fn recvmmsg(mut pack: Pack) -> Plan {
         let array = pack.in_out(raw.clone());
         pack.point_arg(1, array);
         let mut sum = 0;
-        for (index, message) in raw.chunks_exact(MMSGHDR).enumerate() {
+        for (index, message) in raw.as_chunks::<MMSGHDR>().0.iter().enumerate() {
             let (at, when) = (index * MMSGHDR, When::Above(index as i64));
             let here = to.wrapping_add(at as u64);
             pack.give(array, at + LEN, here.wrapping_add(LEN as u64), 4, when);

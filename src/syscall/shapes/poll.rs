@@ -83,7 +83,7 @@ pub fn poll(mut pack: Pack) -> Plan {
         let to = pack.args[0];
         if let Some(mut list) = pack.arg_bytes(0, count * POLLFD) {
             let mut hidden = false;
-            for entry in list.chunks_exact_mut(8) {
+            for entry in list.as_chunks_mut::<8>().0 {
                 if pack.concerns(i32::from_le_bytes([entry[0], entry[1], entry[2], entry[3]])) {
                     entry[..4].copy_from_slice(&(NO_FD as u32).to_le_bytes());
                     hidden = true;

@@ -100,7 +100,7 @@ pub struct Segments {
 /// Addresses and lengths of `count` segments at `addr`.
 pub fn vector(mem: &dyn GuestMemory, addr: u64, count: u64) -> Option<Vec<(u64, u64)>> {
     let raw = bytes(mem, addr, (count * IOVEC) as usize).ok()?;
-    let segments = raw.chunks_exact(IOVEC as usize);
+    let segments = raw.as_chunks::<{ IOVEC as usize }>().0.iter();
     Some(
         segments
             .map(|iov| (word64(iov, 0), word64(iov, 8)))

@@ -155,7 +155,7 @@ impl History {
             .append(true)
             .create(true)
             .open(&self.current)?;
-        let (size, mut last) = (file.metadata()?.len(), [b'\n']);
+        let (size, mut last) = (file.metadata()?.len(), *b"\n");
         match size {
             0 => file.set_permissions(Permissions::from_mode(0o644))?,
             FILE_BYTES.. => {
@@ -164,7 +164,7 @@ impl History {
             }
             _ => file.read_exact_at(&mut last, size - 1)?,
         }
-        let separator = if last == [b'\n'] { "" } else { "\n" };
+        let separator = if last == *b"\n" { "" } else { "\n" };
         file.write_all(format!("{separator}{}\n", serde_json::to_string(line)?).as_bytes())
     }
 

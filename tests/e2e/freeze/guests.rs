@@ -47,7 +47,7 @@ fn an_evicted_guest_returns_if_it_cannot_wait() {
     isolate!();
     for has_manager in [false, true] {
         let cluster = Cluster::start(2);
-        let _lock = Some(act_as_manager(&cluster, 2)).filter(|_| has_manager);
+        let _lock = has_manager.then_some(act_as_manager(&cluster, 2));
         let directory = if has_manager {
             "/no/such/directory"
         } else {

@@ -295,7 +295,7 @@ impl Cluster {
 fn run(tasks: u64, packs: bool) -> (f64, f64) {
     let mut cluster = Cluster::new(tasks);
     while cluster.running() + cluster.queue.len() > 0 {
-        let packing = Some(cluster.allocate()).filter(|_| packs);
+        let packing = packs.then_some(cluster.allocate());
         let packing = packing.unwrap_or_default();
         let reports = Vec::from_iter(cluster.servers.iter().map(|it| it.site(cluster.now)));
         cluster.compute();

@@ -109,7 +109,7 @@ impl TransportState {
                 }
                 let (_, connection) = self.senders.iter_mut().find(|(one, _)| *one == id)?;
                 connection.reclaim(returned);
-                Some(connection.source).filter(|_| !returned.unread.is_empty())
+                (!returned.unread.is_empty()).then_some(connection.source)
             }
             Endpoint::Stream(_) => None,
         }

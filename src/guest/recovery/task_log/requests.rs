@@ -128,7 +128,13 @@ fn digest(call: &Syscall, forward: &Forward) -> u64 {
         }
         abi::SYS_POLL => {
             let without_result = std::mem::offset_of!(libc::pollfd, revents);
-            for polled in forward.input.chunks_exact(POLLFD_LEN).take(second as usize) {
+            for polled in forward
+                .input
+                .as_chunks::<POLLFD_LEN>()
+                .0
+                .iter()
+                .take(second as usize)
+            {
                 hasher.update(&polled[..without_result]);
             }
         }

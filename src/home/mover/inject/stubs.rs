@@ -75,7 +75,7 @@ pub fn deputy(pid: i32) -> io::Result<Option<u64>> {
     };
     let mut decided = [0; 12];
     mem::read_exact(pid, base + stub::DECIDED, &mut decided)?;
-    Ok(Some(base).filter(|_| !stub::leads_home(decided)))
+    Ok((!stub::leads_home(decided)).then_some(base))
 }
 
 /// The base of the first stub of a process whose first thread is there.

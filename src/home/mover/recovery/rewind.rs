@@ -204,9 +204,9 @@ fn undo(pid: i32, first: u64, deputy: &mut Deputy, files: &FileChanges) -> io::R
     };
     let entries = mem::read_vec(pid, list, UNDO_LEN as usize)?;
     let run = |deputy: &mut Deputy, is_wanted: fn(u64) -> bool| {
-        let entries = entries.chunks_exact(LISTED_LEN).rev();
+        let entries = entries.as_chunks::<LISTED_LEN>().0.iter().rev();
         entries
-            .filter(|it| is_wanted(word64(it, 0)))
+            .filter(|it| is_wanted(word64(*it, 0)))
             .try_for_each(|entry| {
                 let args = std::array::from_fn(|index| word64(entry, 8 + 8 * index));
                 deputy.raw_call(word64(entry, 0), args).map(drop)

@@ -22,8 +22,13 @@ const MESSAGE_LEN: usize = 24;
 
 fn message(id: u64, pid: Pid, start_time: u64) -> [u8; MESSAGE_LEN] {
     let mut bytes = [0; MESSAGE_LEN];
-    for (chunk, word) in bytes.chunks_exact_mut(8).zip([id, pid.arg(), start_time]) {
-        chunk.copy_from_slice(&word.to_le_bytes());
+    for (chunk, word) in bytes
+        .as_chunks_mut::<8>()
+        .0
+        .iter_mut()
+        .zip([id, pid.arg(), start_time])
+    {
+        *chunk = word.to_le_bytes();
     }
     bytes
 }

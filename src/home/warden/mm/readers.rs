@@ -283,7 +283,7 @@ fn excluded(pid: Pid, place: u64) -> io::Result<Vec<Range>> {
     mem::read_exact(pid.0, place, &mut count)?;
     let count = u64::from_le_bytes(count).min(MAX_RANGES);
     let bytes = mem::read_vec(pid.0, place + 8, count as usize * 16)?;
-    let ranges = bytes.chunks_exact(16);
+    let ranges = bytes.as_chunks::<16>().0.iter();
     Ok(ranges
         .map(|range| (word64(range, 0), word64(range, 8)))
         .collect())

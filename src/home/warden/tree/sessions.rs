@@ -40,7 +40,8 @@ impl Sessions {
                 .try_into()
                 .map_or(0, |bytes: [u8; SID_LEN]| i32::from_le_bytes(bytes))
         };
-        let sids = sids.chunks_exact(SID_LEN).map(decode).map(Pid);
+        let sids = sids.as_chunks::<SID_LEN>().0.iter();
+        let sids = sids.map(|it| Pid(i32::from_le_bytes(*it)));
         let initial = Inherited {
             settings: settings.clone(),
             native: false,

@@ -210,7 +210,11 @@ fn is_similar(old: &[u8], new: &[u8]) -> bool {
     let (mut words, mut changed) = (0, 0);
     for (old, new) in old.chunks(LINE).zip(new.chunks(LINE)) {
         if old != new {
-            let pairs = old.chunks_exact(WORD).zip(new.chunks_exact(WORD));
+            let pairs = old
+                .as_chunks::<WORD>()
+                .0
+                .iter()
+                .zip(new.as_chunks::<WORD>().0);
             changed += pairs.filter(|(old, new)| old != new).count();
             words += LINE / WORD;
         }

@@ -69,8 +69,8 @@ impl Extent {
 }
 
 fn sums(pages: &[u8]) -> Vec<u32> {
-    let pages = pages.chunks_exact(PAGE as usize);
-    pages.map(crc32fast::hash).collect()
+    let pages = pages.as_chunks::<{ PAGE as usize }>().0.iter();
+    pages.map(|page| crc32fast::hash(page)).collect()
 }
 
 /// Where each page is, by the address at which its run begins.

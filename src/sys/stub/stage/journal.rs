@@ -17,9 +17,7 @@ pub(crate) const JOURNALED: u32 = 5;
 
 /// Offsets of fields of the data page in a stub.
 pub(crate) const DECIDED: u64 = DATA + 24;
-#[allow(dead_code, reason = "Rust 1.88 ignores uses in `const _`")]
 pub(crate) const DECISION: u64 = DATA + 40;
-#[allow(dead_code, reason = "Rust 1.88 ignores uses in `const _`")]
 pub(crate) const UNDO: u64 = DATA + 264;
 
 /// Offsets of 64-bit words in the first stub. The journal's fd, or 0:
@@ -38,7 +36,6 @@ pub(crate) const RENEWS: u64 = FD + 80;
 /// How many points it has committed.
 pub(crate) const POINTS: u64 = FD + 88;
 /// 1 while a thread replaces its channel, for which it may raise `RLIMIT_NOFILE`.
-#[allow(dead_code, reason = "Rust 1.88 ignores uses in `const _`")]
 pub(crate) const LIMIT_LOCK: u64 = FD + 104;
 /// The file offset at which the task log ends, or `u64::MAX` if an entry could not be stored. Each point
 /// sets it to [`TASK_LOG`], except in the stubs up to 38ef7f4f, which keep no log.

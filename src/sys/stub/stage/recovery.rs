@@ -103,11 +103,7 @@ impl Base {
         }
         // Another thread may have begun to roll back to the departure.
         let protect = |it| matches!(it, 0 | COMMITTED | JOURNALED).then_some(JOURNALED);
-        if self
-            .decided()
-            .fetch_update(SeqCst, SeqCst, protect)
-            .is_err()
-        {
+        if self.decided().try_update(SeqCst, SeqCst, protect).is_err() {
             return -ECANCELED;
         }
         let first = self.first();
@@ -172,7 +168,7 @@ impl Base {
     /// Removes bytes that a file has lost from [`APPENDED`], unless some precede the last point.
     pub fn uncount(self, len: u64) {
         let appended = self.first().word(APPENDED);
-        let _ = appended.fetch_update(SeqCst, SeqCst, |it| it.checked_sub(len));
+        let _ = appended.try_update(SeqCst, SeqCst, |it| it.checked_sub(len));
     }
 
     /// A child that still has its parent's journal has had no effect. It leaves a marker there and
