@@ -140,12 +140,18 @@ def run_placed(nodes, command, trace, is_native):
     return run | {"seconds": seconds, "output": cluster.finish(job)}
 
 
-def run_inside(name, link, options):
+def start_trace():
+    """Has mos log its requests and recovery points. Returns the path of the log."""
     assert os.getppid() == 1, "not in a new PID namespace"
-    program, trace = PROGRAMS[name], Path("trace").absolute()
+    trace = Path("trace").absolute()
     trace.touch()
     os.environ["MOS_LOG"] = "mos::migrate::deputy=trace,mos::recovery=debug"
     os.environ["MOS_LOG_FILE"] = str(trace)
+    return trace
+
+
+def run_inside(name, link, options):
+    program, trace = PROGRAMS[name], start_trace()
     if name == "overlayfs":
         cluster.shell("""mkdir lower upper work output
             mount -t overlay none -o lowerdir=lower,upperdir=upper,workdir=work output""")

@@ -1,10 +1,11 @@
-"""Usage: placed.py bursts|commands|output WORKERS TASKS
+"""Usage: placed.py bursts|commands|counter|output WORKERS TASKS
 
 Prints its workers' PIDs. After a line of input it runs the tasks and prints their seconds, and at the
 end of its input a checksum.
 
 bursts: growing bursts of up to TASKS trivial tasks, after pauses that are not counted.
 commands: each task runs a command and reads its output.
+counter: each task increments a shared value 20 times.
 output: each task writes 4 MB of text, line by line, to a file in the directory `output`.
 """
 
@@ -24,6 +25,12 @@ def run_command(number):
     return subprocess.check_output(["printf", "0x%x", str(number)], text=True)
 
 
+def count(_):
+    for _ in range(20):
+        with counter.get_lock():
+            counter.value += 1
+
+
 def write_text(number):
     with open(f"output/{number}", "w") as file:
         file.writelines(f"{number} {line}".ljust(199) + "\n" for line in range(20_000))
@@ -34,8 +41,10 @@ def meet(_):
 
 
 kind, workers, tasks = sys.argv[1], int(sys.argv[2]), range(int(sys.argv[3]))
-task = {"bursts": hex, "commands": run_command, "output": write_text}[kind]
+functions = {"commands": run_command, "counter": count, "output": write_text}
+task = hex if kind == "bursts" else functions[kind]
 context = multiprocessing.get_context("fork")
+counter = context.Value("q") if kind == "counter" else None
 barrier, results, seconds = context.Barrier(workers), [], 0
 with context.Pool(workers) as pool:
     pool.map(meet, range(workers), 1)
@@ -50,4 +59,6 @@ with context.Pool(workers) as pool:
     sys.stdin.read()
 if kind == "output":
     results = [zlib.crc32(Path(f"output/{it}").read_bytes()) for it in tasks]
+elif kind == "counter":
+    results = counter.value
 print(zlib.crc32(repr(results).encode()))
