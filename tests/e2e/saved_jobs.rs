@@ -38,15 +38,18 @@ fn the_newest_complete_checkpoint_is_continued() {
     ));
 }
 
+const REPLACE_WARDEN: &str = r#"
+    replace_warden() {
+        old=$(pgrep -n -f "^mos-warden .*pid:$p,"); kill -9 $old
+        is_replaced() { [ $(pgrep -c -f "^mos-warden .*pid:$p,") = 2 ] && ! kill -0 $old && known $p; }
+        until_ok is_replaced
+    }
+"#;
+
 #[test]
 fn a_new_warden_continues_the_series_of_checkpoints() {
     script(&format!(
-        r#"{STEPS}
-        replace_warden() {{
-            old=$(pgrep -n -f "^mos-warden .*pid:$p,"); kill -9 $old
-            is_replaced() {{ [ $(pgrep -c -f "^mos-warden .*pid:$p,") = 2 ] && ! kill -0 $old && known $p; }}
-            until_ok is_replaced
-        }}
+        r#"{STEPS}{REPLACE_WARDEN}
         mosrun --tree -C run -L sh steps.sh >>out & p=$!
         touch step1; until_ok grep 1 out; saved $p; cp run.1 first
         replace_warden; saved $p chkexit; wait $p
@@ -58,6 +61,35 @@ fn a_new_warden_continues_the_series_of_checkpoints() {
         [ "$(echo run.* ckpt.*)" = "run.1 run.2 run.3 ckpt.*" ] || fail "$(ls)"
         touch step3; mosrun -R run.3 || fail "status $?"
         [ "$(xargs <out)" = "1 2 3" ] || fail "$(cat out)"
+        "#
+    ));
+}
+
+#[test]
+fn a_new_warden_saves_the_orphans_of_the_last_checkpoint() {
+    script(&format!(
+        r#"{STEPS}{REPLACE_WARDEN}
+        mosrun --tree -C run -L sh -c '(sleep 999 &); echo 0; exec sleep 998' >out 2>errors & p=$!
+        until_ok grep 0 out; saved $p
+        replace_warden; saved $p chkexit; wait $p
+        for name in run.1 run.2; do mosrun -I $name >said 2>&1; has "sleep 999" said; done
+        "#
+    ));
+}
+
+#[test]
+fn a_new_warden_keeps_periodic_checkpoints_off() {
+    script(&format!(
+        r#"{STEPS}{REPLACE_WARDEN}
+        mkfifo go
+        mosrun -L -A5 python3 -uc 'import os
+path = "/proc/self/checkpointinterval"
+os.open(path, os.O_CREAT | os.O_WRONLY, 0)
+print("off")
+open("go").read()
+print(os.open(path, os.O_CREAT))' >out & p=$!
+        until_ok grep off out; replace_warden; : >go; wait $p
+        [ "$(xargs <out)" = "off 0" ] || fail "$(cat out)"
         "#
     ));
 }

@@ -19,6 +19,9 @@ impl Warden {
     pub(super) fn start_local_mover(&mut self, pid: Pid, job: &Job) {
         if matches!(job, Job::Save(..) | Job::SaveTree(..)) {
             self.tree.distrust_mark();
+            let pids = self.tree.pids().into_iter();
+            let known = pids.filter_map(|pid| self.tree.get(pid));
+            self.checkpoints.handover.insert(known);
         }
         self.checkpoints.on_mover_start(pid, job);
         if let Err(error) = self.spawn_mover(pid, job, None) {

@@ -215,6 +215,9 @@ impl Warden {
     /// Continues the work of a previous warden.
     fn take_over(&mut self, pinned: bool) -> io::Result<()> {
         self.tree.distrust_mark();
+        for pid in self.checkpoints.handover.survivors() {
+            self.register(pid);
+        }
         self.refresh();
         self.checkpoints.take_over(&mut self.tree);
         self.check_protected();

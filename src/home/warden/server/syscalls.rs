@@ -315,7 +315,9 @@ impl Warden {
                 .set_interval(pid, settings.checkpoint_interval);
         }
         if before != *settings {
-            self.checkpoints.handover.update(process);
+            if before != before.with_checkpoints_of(settings) {
+                self.checkpoints.handover.insert([&*process]);
+            }
             let message = process.settings_message();
             self.send_hosts(message);
         }
