@@ -45,8 +45,8 @@ pub(super) fn choose(
         let rank = (
             is_home && running <= site.cpus,
             site.cpus / running,
-            // Home also serves all syscalls.
-            !is_home,
+            // Otherwise an earlier pool's idle worker could leave home without one of this pool.
+            is_home,
             // The workers of an earlier pool may be idle.
             Reverse(workers.present / site.cpus),
             Reverse(workers.unreported_until),

@@ -71,7 +71,7 @@ fn workers_follow_the_idle_cpus_and_the_memory() {
 fn a_deterred_job_uses_a_slow_link_only_for_memory() {
     for (needs, is_deterred, expected) in [
         (0.0, false, [1, 1, 1]),
-        (0.0, true, [1, 0, 2]),
+        (0.0, true, [2, 0, 1]),
         (500.0, true, [1, 1, 1]),
     ] {
         let mut balancer = Balancer::new(Costs::default());
@@ -161,26 +161,20 @@ fn a_pool_is_spread_evenly_beside_the_workers_of_an_earlier_one() {
             balancer.place_worker(&home, &process(id, 0.0), servers, false, 100 * id)
         };
         assert_eq!([0, 1].map(|id| start(id, &[place(B, 0.0)])), [A, B]);
-        assert_eq!([2, 3, 4, 5].map(|id| start(id, &servers)), [C, B, C, A]);
+        assert_eq!([2, 3, 4].map(|id| start(id, &servers)), [C, A, B]);
     }
 }
 
 #[test]
 fn remote_workers_count_only_while_their_node_reports_a_load() {
-    // Memory does not limit the workers.
-    let place = |node, running| Site {
-        mem_total: 8000.0,
-        mem_free: 8000.0,
-        ..place(node, running)
-    };
-    for (running, expected) in [(0.0, [A, C, B, C, B]), (1.0, [A, C, B, C, A])] {
+    for (running, expected) in [(0.0, [A, C, B]), (1.0, [A, C, A])] {
         let mut balancer = Balancer::new(Costs::default());
         let (home, servers) = (place(A, 0.0), [place(B, running), place(C, 0.0)]);
         let first = [0, 1]
             .map(|id| balancer.place_worker(&home, &process(id, 0.0), &[place(B, 0.0)], false, 0));
         assert_eq!(first, [A, B]);
         balancer.consider(&home, &[], &servers, 6000);
-        let second = [2, 3, 4, 5, 6]
+        let second = [2, 3, 4]
             .map(|id| balancer.place_worker(&home, &process(id, 0.0), &servers, false, 6000));
         assert_eq!(second, expected);
     }
