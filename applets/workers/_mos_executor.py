@@ -240,6 +240,9 @@ class ExecutorAdapter(Adapter):
         reader = self.results._reader
         have_exited = all(it.exitcode is not None for it in self.workers())
         self.record_loss(self.supervisor)
+        if self.supervisor.error:
+            # It would keep the executor's thread alive, which Python 3.8 then tries to wake.
+            self.supervisor.error.__traceback__ = None
         if self.exit_check and have_exited:
             self.exit_check.cancel()
         del reader._mos_adapter, reader._recv, self.tasks.close, self.supervisor
