@@ -35,7 +35,7 @@ waitfor runs_on gamma
 echo "it runs"
 exits 0 sh -ec "$(block sh 3)"
 says "STAYS .*HOST"
-says "^Job .*(python3)"
+says "^Job .*(primes.py)"
 says 10.88.0.3
 finish
 says "^mosrun: CPU time"
