@@ -17,6 +17,33 @@ fn finish(counter: Counter, context: &str) {
     assert_eq!(counter.wait(), Ended::Well, "{context}");
 }
 
+/// The attempt to freeze it discards its memory at home, and its return brings no page that is zero.
+#[test]
+fn locked_pages_are_resident_after_a_return() {
+    scripts::playground(
+        2,
+        r#"
+        cd $MOSIX_ROOT; echo 0 >$MOS_PLAYGROUND/node-2/etc/mosix/up.joins
+        exec 9>etc/mosix/var/up.thaws; flock 9
+        gcc -o locker -x c - <<'END' || fail gcc
+#include <sys/mman.h>
+#include <unistd.h>
+int main(void) {
+    if (mlock(mmap(0, 16384, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0), 8192)) return 1;
+    for (write(1, "ready", 5);;) usleep(10000);
+}
+END
+        mosrun ./locker >out 9>&- & p=$!; all=$p
+        resident() { awk '/^Locked:/ { sum += $2 } END { print sum }' /proc/$p/smaps; }
+        is_discarded() { [ $(resident) = 0 ]; }
+        until_ok grep ready out; move $p 2
+        mosmigrate --wait $p preempt 2>/dev/null && fail "it is frozen"
+        until_ok is_discarded; move $p home
+        [ $(resident) = 8 ] || fail "$(resident) kB are locked"
+        "#,
+    );
+}
+
 #[test]
 fn an_evicted_guest_is_never_loaded_at_home() {
     isolate!();

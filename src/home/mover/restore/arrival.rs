@@ -10,7 +10,6 @@ use crate::home::mover::restore::reconcile::{self, Reconciliation};
 use crate::home::mover::restore::space::Space;
 use crate::home::mover::restore::staged::StagedPages;
 use crate::home::mover::restore::{flags, merge, resume};
-use crate::image::format::calls::Calls;
 use crate::image::format::error::InvalidImage;
 use crate::image::format::pages::Got;
 use crate::image::format::ranges::{self, Range};
@@ -175,6 +174,7 @@ impl Arrival {
         self.update_pages(deputy)?;
         flags::set(deputy, &self.meta, &flags)?;
         flags::lock(deputy, pid, &self.meta.program.locked)?;
+        flags::populate_locked(deputy, &self.meta)?;
         merge::join(deputy, pid, &self.meta.program, &before)?;
         (self.meta.program).import_cpu_state(pid, &mut |nr, args| deputy.call(nr, args))?;
         if let Err(error) = clocks::complete(pid, &self.meta, deputies) {
@@ -322,11 +322,6 @@ impl Arrival {
                     }
                     result => result?,
                 };
-                // What is locked is there all the same, if only as zeros. What nobody may write is not.
-                for (from, to) in ranges::within(&self.meta.program.locked, from, to) {
-                    let args = [from, to - from, abi::MADV_POPULATE_WRITE, 0, 0, 0];
-                    deputy.raw_call(abi::SYS_MADVISE, args)?;
-                }
             }
         }
         Ok(())

@@ -71,6 +71,23 @@ pub fn lock(deputy: &mut Deputy, pid: i32, wanted: &[Range]) -> io::Result<()> {
     )
 }
 
+/// Makes the locked pages resident, as mlock(2) does. Home may have discarded them, and the image omits
+/// those that are zero or unchanged.
+pub(super) fn populate_locked(deputy: &mut Deputy, meta: &Meta) -> io::Result<()> {
+    for area in &meta.program.areas {
+        let advice = match !area.shared && u64::from(area.prot) & abi::PROT_WRITE != 0 {
+            true => libc::MADV_POPULATE_WRITE,
+            false => libc::MADV_POPULATE_READ,
+        };
+        for (start, end) in ranges::within(&meta.program.locked, area.start, area.end) {
+            // It fails for inaccessible pages, which mlock skips too.
+            let args = [start, end - start, advice as u64, 0, 0, 0];
+            deputy.raw_call(abi::SYS_MADVISE, args)?;
+        }
+    }
+    Ok(())
+}
+
 fn protections(meta: &Meta) -> Vec<Protection> {
     let areas = meta.program.areas.iter().filter(|area| area.is_program());
     areas
