@@ -11,8 +11,8 @@ fn run(script: &str) {
         python=$(python)
         passes() { timeout 120 "$@" >out 2>said; [ "$(tail -n 1 out)" = ok ] || fail "$*: $(cat out said)"; }
         with_joblib() {
-            $python -c 'import joblib' 2>/dev/null || python=/usr/bin/python3
-            $python -c 'import joblib' || skip python3-joblib
+            $python -c 'import joblib; joblib.Parallel' 2>/dev/null || python=/usr/bin/python3
+            $python -c 'import joblib; joblib.Parallel' || skip python3-joblib
         }
         unseen() {
             for case; do

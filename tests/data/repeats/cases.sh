@@ -16,8 +16,8 @@ says() { grep -qe "$1" said || fail "$case: no '$1' in: $(cat said)"; }
 wrote() { [ "$(echo $(cat job/log))" = "$1" ] || fail "$case: $(cat job/log)"; }
 
 use_joblib() {
-    $python -c 'import joblib' 2>/dev/null || python=/usr/bin/python3
-    $python -c 'import joblib' || skip python3-joblib
+    $python -c 'import joblib; joblib.Parallel' 2>/dev/null || python=/usr/bin/python3
+    $python -c 'import joblib; joblib.Parallel' || skip python3-joblib
 }
 
 by_default() {
