@@ -28,7 +28,7 @@ MAX_ATTEMPTS = 3
 SELF = Path(__file__).resolve()
 
 
-def parse_arguments():
+def parse_arguments(words=None):
     parser = argparse.ArgumentParser(description=__doc__, epilog=f"Rows: {', '.join(ROWS)}. Links: {', '.join(LINKS)}.")
     add = parser.add_argument
     add("directory", help="the directory that contains mos")
@@ -40,7 +40,7 @@ def parse_arguments():
     add("--cpus", type=int, default=4, help="fill: the CPUs of each server (4)")
     add("--limit", type=int, default=20, help="fill: give up after this many seconds (20)")
     add("--logs", metavar="DIRECTORY", help="save the standard error of nodes and jobs here")
-    options, selected = parser.parse_intermixed_args(), []
+    options, selected = parser.parse_intermixed_args(words), []
     for word in options.rows or DEFAULT.split():
         prefix, _, wanted = word.partition(":")
         matches = [(name, link) for name in ROWS for link in LINKS if name.startswith(prefix) and wanted in ("", link)]

@@ -1,9 +1,9 @@
 #!/bin/bash
-# Usage, as root: crowd_bench.sh MOS
+# Usage, as root: crowd_bench.sh MOS [ROUNDS]
 # Prints the seconds that an ordinary user's jobs take alone, and beside 5,000 idle processes of
 # root or of the same user. Each of the 20 readers makes mos search for other users of its input.
 set -eu
-[ "$1" = --inside ] || exec unshare --pid --fork --kill-child --mount-proc --net "$0" --inside "$1"
+[ "$1" = --inside ] || exec unshare --pid --fork --kill-child --mount-proc --net "$0" --inside "$@"
 ip link set lo up
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -19,7 +19,7 @@ chown -R 4711 .
 as() { setpriv --reuid="$1" --regid="$1" --clear-groups env HOME="$work" TMPDIR="$work" "${@:2}"; }
 
 echo "neighbors pool readers"
-for _ in 1 2 3; do
+for _ in $(seq "${3:-3}"); do
     for row in none:0:0 root:0:5000 own:4711:5000; do
         IFS=: read -r name uid count <<<"$row"
         # shellcheck disable=SC2016
