@@ -428,8 +428,7 @@ def data(options, link, kind):
     cluster, row, outputs = Cluster(link, cpus=2), {}, []
 
     def counters():
-        seconds = sum(it.cpu_seconds for it in cluster.processes() if it.node == HOME)
-        return seconds, trace.read_bytes().count(b"] request ")
+        return home_cpu_seconds(), trace.read_bytes().count(b"] request ")
 
     for side in ["home alone", "mos", "Dask"][:: options.direction]:
         progress(side)
