@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from optimizations import HEADINGS, WORKLOADS, Period
-from rows import DATA, GAINS, LOSSES, MESSAGES
+from rows import DATA, GAINS, MESSAGES
 
 TOP = Path(__file__).parents[2]
 MARKED_TABLE = re.compile(r"^(<!-- figures: (\w+) -->\n)(?:\|.*\n)*", re.MULTILINE)
@@ -49,16 +49,7 @@ SURVIVORS = {
     "survive-tree:lan": "scikit-learn, joblib",
 }
 FILLS = ["fill-pool:lan", "fill-pool:laptop", "fill-xargs:lan"]
-WIDE = {"wide-pool:lan": "`Pool`", "wide-joblib:lan": "joblib"}
-LOSS_OPTIONS = "no-survive", "default", "retry-tasks", "survive"
-LOSS_JOBS = {
-    "joblib": "joblib",
-    "long": "`Pool`",
-    "short": "`Pool`, tasks of 20 ms",
-    "append": "`Pool`, each task appends to a file",
-    "command": "`Pool`, each task runs a command",
-    "memory": "`Pool`, each task rewrites 100 MB",
-}
+WIDE = {"wide-pool:lan": "`Pool`"}
 OPERATIONS = {
     "getppid": "trivial syscall at home, against a native one, in µs",
     "getrusage": "CPU time query at home, against a native one, in µs",
@@ -82,7 +73,6 @@ NAMES = [
     *(f"operation/{it}" for it in OPERATIONS),
     "crowd/all",
     *(f"optimization/{it}" for it in WORKLOADS),
-    *(f"loss-{job}-{it}:lan" for job in LOSSES for it in LOSS_OPTIONS),
     *WIDE,
 ]
 
@@ -234,13 +224,6 @@ def wide_pools(results):
     yield "pool", "workers", "start", "CPU time", "sent", "then sent", "then received"
     for name, pool in WIDE.items():
         yield pool, *(results.median(name, it) + unit for it, unit in units.items())
-
-
-def losses(results):
-    yield "job", *(it if it == "default" else f"`--{it}`" for it in LOSS_OPTIONS)
-    for job, description in LOSS_JOBS.items():
-        names = (f"loss-{job}-{it}:lan" for it in LOSS_OPTIONS)
-        yield description, *(outcome(results.values(it, "% finished")) for it in names)
 
 
 def operations(results):

@@ -1,6 +1,6 @@
 """Measures the published figures, and writes their tables into the README and the manual.
 
-measure needs what run.py and optimizations.py need, and takes about two and a half hours. It saves each
+measure needs what run.py and optimizations.py need, and takes about two hours. It saves each
 round in results.json, and continues there if it is interrupted. To measure another build, or on another
 machine, delete that file first. write replaces the tables, and check fails if that would change a page.
 """
@@ -14,7 +14,6 @@ import signal
 import subprocess
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import optimizations
@@ -102,18 +101,13 @@ def measure(mos, prefixes):
     for index, name in enumerate(names, 1):
         began, turns = time.monotonic(), range(stored.count(name), ROUNDS)
         progress(f"[{index}/{len(names)}] {name}")
-        # These rows measure no time.
-        with ThreadPoolExecutor(ROUNDS if name.startswith("loss-") else 1) as pool:
-            rounds = [pool.submit(measure_round, mos, name, it) for it in turns]
-            try:
-                for figures in (it.result() for it in rounds):
-                    if figures is None:
-                        failed.append(name)
-                    else:
-                        stored.add(name, figures)
-                        stored.save()
-            finally:
-                pool.shutdown(wait=False, cancel_futures=True)
+        for turn in turns:
+            figures = measure_round(mos, name, turn)
+            if figures is None:
+                failed.append(name)
+                break
+            stored.add(name, figures)
+            stored.save()
         progress(f"({time.monotonic() - began:.0f} s)\n")
     return failed
 

@@ -18,6 +18,15 @@ fn a_round_with_an_impossible_speed_up_is_repeated() {
 }
 
 #[test]
+fn the_published_tables_are_those_of_the_stored_results() {
+    let mut python = Command::new("python3");
+    python.arg("-B").arg(source("../bench/publish.py"));
+    let output = python.arg("check").output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{errors}");
+}
+
+#[test]
 fn a_release_fails_for_a_worse_figure_and_not_for_noise() {
     check("bench/comparison.py");
 }
