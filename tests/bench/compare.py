@@ -55,7 +55,8 @@ class Trial:
             scale=options.scale,
             is_native=side == "native",
         )
-        run = measure(build, self.name, options.link, programs.__file__)
+        link = options.link or PROGRAMS[self.name].link
+        run = measure(build, self.name, link, programs.__file__)
         if run is None:
             raise Failure(f"the {side} run has failed")
         if options.verbose:
@@ -169,7 +170,7 @@ def parse_arguments():
         "--release",
         help=f"apply the lines of {EXCEPTIONS.name} for this previous release",
     )
-    add("--link", choices=cluster.LINKS, default="lan")
+    add("--link", choices=cluster.LINKS, help="instead of each program's own")
     add("--scale", type=float, default=1, help="multiply the number of tasks")
     add("--verbose", action="store_true", help="print the figures of each run")
     options = parser.parse_args()

@@ -28,11 +28,17 @@ class Program(NamedTuple):
     cpus: int = 1
     # How many of its processes must run remotely.
     min_remote: int = 1
+    link: str = "lan"
 
 
 def placed(kind, workers, tasks, options=""):
     command = f"{PYTHON} placed.py {kind} {workers} {{}}"
     return Program([command], tasks, True, f"-L -h {options}", 1, workers, workers)
+
+
+def returning(kind, tasks):
+    """Its workers mostly wait for home, and are free to return."""
+    return placed(kind, 2, tasks)._replace(options="-h", link="laptop")
 
 
 PRIMES, XARGS = f"{PYTHON} primes.py {{}}", "sh xargs.sh {}"
@@ -45,6 +51,8 @@ PROGRAMS = {
     "bursts": placed("bursts", 16, 1000),
     "commands": placed("commands", 4, 200),
     "overlayfs": placed("output", 2, 16, "--survive"),
+    "return-text": returning("output", 16),
+    "return-files": returning("files", 2000),
     "two-jobs": Program([PRIMES, PRIMES], 10),
     "start-128": Program(
         [f"{PYTHON} wide.py 128 {{}}"], 2, servers=4, cpus=32, min_remote=100
@@ -155,6 +163,7 @@ def run_inside(name, link, options):
     if name == "overlayfs":
         cluster.shell("""mkdir lower upper work output
             mount -t overlay none -o lowerdir=lower,upperdir=upper,workdir=work output""")
+    Path("output").mkdir(exist_ok=True)
     nodes = cluster.Cluster(link, program.servers, program.cpus)
     prefix = "" if options["is_native"] else f"mosrun --workers {program.options} "
     tasks = max(2, round(program.tasks * options["scale"]))

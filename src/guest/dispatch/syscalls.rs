@@ -57,17 +57,22 @@ impl Guest {
         Ok(())
     }
 
-    /// For load balancing, a syscall counts only if it has needed a request to home.
+    /// For load balancing, a syscall counts as the requests that it has needed. Recovery points do not
+    /// count, because their budget bounds them.
     fn dispatch(&mut self, index: ThreadIndex, call: &Syscall) -> io::Result<()> {
         self.end_write_burst(index)?;
-        let before = self.task.current(index).deputy().requests;
+        let before = self.task.current(index).deputy().requests_outside_journal();
         let action = self.route(index, call)?;
         // A postponed syscall is counted later, and IPC only polls at home.
         let counts = !matches!(action, Action::Pending);
         self.apply(index, call, action)?;
-        if counts && !self.task.has_ended() && self.task.current(index).deputy().requests != before
+        if counts
+            && !self.task.has_ended()
+            && let Some(index) = self.task.thread_with_tid(call.tid())
         {
-            self.task.load().count_syscalls(1);
+            let after = self.task.current(index).deputy().requests_outside_journal();
+            let requests = after.saturating_sub(before).cast_signed();
+            self.task.load().count_syscalls(requests);
         }
         Ok(())
     }

@@ -50,6 +50,11 @@ impl Deputy {
         self.heard
     }
 
+    /// How many requests it has been sent, except those that have written its journal.
+    pub(crate) fn requests_outside_journal(&self) -> u64 {
+        self.requests - self.journal_requests
+    }
+
     /// Writes to the stub's journal. The inner error is that of the file.
     pub(crate) fn write_journal(&mut self, data: &[u8], offset: u64) -> io::Result<io::Result<()>> {
         self.append(Fd(0), Records::Sent(data), offset, None)
@@ -79,7 +84,9 @@ impl Deputy {
                 fd: fd.arg(),
             })
         };
-        Ok(match self.rpc(&request, records)?.0 {
+        let (result, _) = self.rpc(&request, records)?;
+        self.journal_requests += 1;
+        Ok(match result {
             ACCESS_DONE => Ok(()),
             errno if errno < 0 => Err(io::Error::from_raw_os_error(-errno as i32)),
             _ => Err(io::ErrorKind::Unsupported.into()),

@@ -86,6 +86,8 @@ pub struct Deputy {
     pub signals: VecDeque<Box<SigInfo>>,
     /// How many requests it was sent.
     pub requests: u64,
+    /// How many of those have written its journal.
+    journal_requests: u64,
     /// How many signals it has sent, as far as is known here, the last 16 bits.
     heard: u16,
     source: Source,
@@ -119,6 +121,7 @@ impl Deputy {
             spare: None,
             signals: VecDeque::new(),
             requests: 0,
+            journal_requests: 0,
             heard: 0,
             answers: Arc::default(),
             expected: 0,

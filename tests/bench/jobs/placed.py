@@ -1,4 +1,4 @@
-"""Usage: placed.py bursts|commands|counter|output WORKERS TASKS
+"""Usage: placed.py bursts|commands|counter|files|output WORKERS TASKS
 
 Prints its workers' PIDs. After a line of input it runs the tasks and prints their seconds, and at the
 end of its input a checksum.
@@ -6,6 +6,7 @@ end of its input a checksum.
 bursts: growing bursts of up to TASKS trivial tasks, after pauses that are not counted.
 commands: each task runs a command and reads its output.
 counter: each task increments a shared value 20 times.
+files: each task reads a small file, and writes another to the directory `output`.
 output: each task writes 4 MB of text, line by line, to a file in the directory `output`.
 """
 
@@ -36,13 +37,26 @@ def write_text(number):
         file.writelines(f"{number} {line}".ljust(199) + "\n" for line in range(20_000))
 
 
+def convert_file(number):
+    data = Path(f"output/{number}.in").read_bytes()
+    Path(f"output/{number}").write_bytes(zlib.compress(data))
+
+
 def meet(_):
     barrier.wait()
 
 
 kind, workers, tasks = sys.argv[1], int(sys.argv[2]), range(int(sys.argv[3]))
-functions = {"commands": run_command, "counter": count, "output": write_text}
+functions = {
+    "commands": run_command,
+    "counter": count,
+    "files": convert_file,
+    "output": write_text,
+}
 task = hex if kind == "bursts" else functions[kind]
+for number in tasks if kind == "files" else []:
+    Path(f"output/{number}.in").write_text(f"{number}\n" * 5000)
+chunk_size = 50 if kind == "files" else 1
 context = multiprocessing.get_context("fork")
 counter = context.Value("q") if kind == "counter" else None
 barrier, results, seconds = context.Barrier(workers), [], 0
@@ -53,11 +67,11 @@ with context.Pool(workers) as pool:
     for pause, share in BURSTS if kind == "bursts" else [(0, 1)]:
         time.sleep(pause)
         began = time.monotonic()
-        results += pool.map(task, tasks[: round(share * len(tasks))], 1)
+        results += pool.map(task, tasks[: round(share * len(tasks))], chunk_size)
         seconds += time.monotonic() - began
     print(seconds, flush=True)
     sys.stdin.read()
-if kind == "output":
+if kind in ("files", "output"):
     results = [zlib.crc32(Path(f"output/{it}").read_bytes()) for it in tasks]
 elif kind == "counter":
     results = counter.value
