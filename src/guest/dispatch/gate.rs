@@ -43,6 +43,11 @@ impl Guest {
         {
             return Ok(Some(Action::Reply(result)));
         }
+        if let Some(protection) = &mut self.protection
+            && protection.ends_plain_waits(&mut self.task.current(index), call)
+        {
+            self.restart_unlogged_waits(index)?;
+        }
         self.prepare_for(index, call)?;
         let current = &mut self.task.current(index);
         if !current.has_journal() {
@@ -330,6 +335,8 @@ impl Guest {
         index: ThreadIndex,
         channel: u64,
     ) -> io::Result<bool> {
+        self.task.fds_mut().forget_epoll_modes();
+        self.restart_unlogged_waits(index)?;
         let current = &mut self.task.current(index);
         if !current.has_journal() {
             return Ok(false);

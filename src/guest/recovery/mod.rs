@@ -14,6 +14,7 @@ mod appends;
 mod budget;
 mod classify;
 mod effects;
+mod epoll;
 mod forks;
 mod gap;
 mod growth;
@@ -36,6 +37,7 @@ pub use self::account::Priority;
 use self::appends::{Appends, Target, Write};
 use self::budget::Budget;
 pub use self::classify::{Need, needs_undo};
+pub use self::epoll::is_in_unlogged_wait;
 pub use self::forks::{classify_in_child, prepare_fork};
 use self::gap::Gap;
 use self::growth::Growth;
@@ -89,6 +91,8 @@ pub struct Protection {
     cpu: Duration,
     /// The ID of each thread's last syscall with an effect.
     logged: HashMap<Pid, u64>,
+    /// False once it may have added an edge-triggered entry to an epoll instance, or sent an fd.
+    allows_plain_waits: bool,
     /// It has opened a file for reading since the last point.
     has_opened: bool,
     /// The signals that had handlers at the last point.
@@ -129,6 +133,7 @@ impl Protection {
             usage: UsageReport::default(),
             cpu: Duration::ZERO,
             logged: HashMap::new(),
+            allows_plain_waits: true,
             has_opened: false,
             caught: 0,
             blocked: 0,
@@ -203,6 +208,7 @@ impl Protection {
         {
             return Ok(need);
         }
+        self.examine_epoll(current, call)?;
         let need = classify::classify(current, call, usage, (mm, &self.account.budget))?;
         if usage == Use::None && matches!(need, Need::Log) {
             self.note_output(current, call)?;
@@ -221,6 +227,7 @@ impl Protection {
             _ if is_queue_call(call.nr, &call.args) => {
                 self.mode() == Mode::Requested || self.lacks_task_log()
             }
+            _ if epoll::is_plain_wait(task, call) => false,
             Trace::Seen if matches!(call.nr, abi::SYS_WRITE | abi::SYS_WRITEV) => {
                 medium() != Some(Medium::File)
             }
