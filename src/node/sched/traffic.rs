@@ -16,9 +16,9 @@ const WINDOW_PAUSES: f64 = 5.0;
 const MIN_WINDOW_S: f64 = 2.0;
 /// The default of `mosrun -d`. Another value scales the time constant.
 const DEFAULT_DECAY: f64 = 0.9976;
-/// The syscalls with which a new worker gets ready for its tasks.
+/// The requests with which a new worker gets ready for its tasks.
 const ARRIVAL_CALLS: f64 = 32.0;
-/// The syscalls and megabytes that an import may need after it has loaded a library. They predict nothing.
+/// The requests and megabytes that an import may need after it has loaded a library. They predict nothing.
 const IMPORT_CALLS: f64 = 400.0;
 const IMPORT_MB: f64 = 2.0;
 /// What is left of those after this time is that of other work, unless the guest has had less CPU time.
@@ -34,7 +34,7 @@ const MIN_CPU_S: f64 = 1e-3;
 /// Page faults and interrupts alone can give a young computation over 5% system time.
 const USER_PER_SYSTEM: u64 = 6;
 
-/// Elapsed seconds, CPU seconds, syscalls that needed a request, and megabytes.
+/// Elapsed seconds, CPU seconds, requests to home, and megabytes.
 type Counters = [f64; 4];
 
 /// It has passed once a guest has reached both numbers of seconds.
@@ -50,7 +50,7 @@ struct Guest {
     decay: f64,
     cleared: u32,
     library_kb: u64,
-    /// The syscalls and megabytes that its host has reported.
+    /// The requests and megabytes that its host has reported.
     reported: [f64; 2],
     /// Those up to which it counts as importing, and until when.
     imported: [f64; 2],
