@@ -20,6 +20,7 @@ from pathlib import Path
 import cluster
 import programs
 from programs import PROGRAMS
+from results import number
 from run import measure
 from verdicts import FIGURES, MAX_ROUNDS, Comparison, Verdict, parse_exceptions
 
@@ -114,10 +115,6 @@ class Trial:
                 if verdict is Verdict.EXCEPTED:
                     text += f": {comparison.exceptions[name].reason}"
                 yield text, verdict is Verdict.WORSE
-
-
-def number(value):
-    return f"{value:.{0 if value >= 100 or value == int(value) else 1 if value >= 10 else 2}f}"
 
 
 def median(runs, name):

@@ -11,7 +11,6 @@ import enum
 import json
 import os
 import signal
-import statistics
 import sys
 import time
 from pathlib import Path
@@ -20,7 +19,8 @@ from typing import NamedTuple
 import cluster
 import programs
 from cluster import PYTHON
-from compare import number, show_progress
+from compare import show_progress
+from results import ROUNDS, Results, markdown
 from run import measure
 
 
@@ -170,8 +170,8 @@ def run_inside(name, link, options):
     return programs.run_whole(nodes, [command], trace)
 
 
-def run_side(options, name, side):
-    build = argparse.Namespace(directory=str(options.mos.parent), logs=None, side=side)
+def run_side(mos, name, side):
+    build = argparse.Namespace(directory=str(mos.parent), logs=None, side=side)
     run = measure(build, name, WORKLOADS[name].link, Path(__file__).resolve())
     if run is None:
         sys.exit(f"{name}: the run with the optimization {side} has failed")
@@ -180,28 +180,30 @@ def run_side(options, name, side):
     return run | {"megabytes": run["sent"] + run["received"]}
 
 
-def measure_row(options, name):
-    runs = {"on": [], "off": []}
-    for turn in range(options.rounds):
-        for side in list(runs)[:: (-1) ** turn]:
-            show_progress(options, f"{name} {side}, round {turn + 1}")
-            runs[side].append(run_side(options, name, side))
-    show_progress(options, "")
-    outputs = {it["output"] for side in runs.values() for it in side}
-    if len(outputs) > 1:
-        sys.exit(f"{name}: the outputs differ: {outputs}")
+def measure_round(mos, name, direction):
+    runs = {it: run_side(mos, name, it) for it in ["on", "off"][::direction]}
+    if runs["on"]["output"] != runs["off"]["output"]:
+        sys.exit(f"{name}: the outputs differ")
+    return {
+        f"{figure} {side}": it[figure]
+        for side, it in runs.items()
+        for figure in HEADINGS
+    }
 
-    def cell(figure):
-        medians = (
-            statistics.median(it[figure] for it in side) for side in runs.values()
+
+def table(results, names=WORKLOADS):
+    yield "optimization", "workload", "link", *HEADINGS.values()
+    for name in names:
+        cells = (
+            " / ".join(
+                results.median(f"optimization/{name}", f"{figure} {side}")
+                for side in ("on", "off")
+            )
+            for figure in HEADINGS
         )
-        return " / ".join(map(number, medians))
-
-    workload = WORKLOADS[name]
-    description = workload.description
-    if workload.period is Period.LATER_RUN:
-        description += ", in a later run"
-    return [f"`{name}`", description, workload.link, *map(cell, HEADINGS)]
+        workload = WORKLOADS[name]
+        later = ", in a later run" * (workload.period is Period.LATER_RUN)
+        yield f"`{name}`", workload.description + later, workload.link, *cells
 
 
 def parse_arguments():
@@ -209,12 +211,9 @@ def parse_arguments():
     add = parser.add_argument
     add("mos", type=Path, help="the mos binary")
     add("--only", nargs="+", choices=WORKLOADS, default=WORKLOADS, metavar="NAME")
-    add("--rounds", type=int, default=3, help="the runs of each side (%(default)s)")
     options = parser.parse_args()
     if options.mos.name != "mos" or not options.mos.is_file():
         parser.error(f"{options.mos} is not a file named mos")
-    if options.rounds <= 0:
-        parser.error("--rounds must be positive")
     if os.geteuid() != 0 or len(cluster.CPUS) < 2:
         parser.error("needs root and two CPUs")
     return options
@@ -226,10 +225,14 @@ def main():
     for ending in signal.SIGHUP, signal.SIGINT, signal.SIGTERM:
         signal.signal(ending, lambda ending, _: sys.exit(128 + ending))
     options.began = time.monotonic()
-    headings = ["optimization", "workload", "link", *HEADINGS.values()]
-    print("|", " | ".join(headings), "|\n" + "|---" * len(headings) + "|")
+    results = Results(build="", machine="")
     for name in options.only:
-        print("|", " | ".join(measure_row(options, name)), "|", flush=True)
+        for turn in range(ROUNDS):
+            show_progress(options, f"{name}, round {turn + 1}")
+            figures = measure_round(options.mos, name, (-1) ** turn)
+            results.add(f"optimization/{name}", figures)
+    show_progress(options, "")
+    print(markdown(table(results, options.only)), end="")
 
 
 if __name__ == "__main__":

@@ -3,7 +3,9 @@
 import re
 from pathlib import Path
 
-from optimizations import HEADINGS, WORKLOADS, Period
+from optimizations import WORKLOADS
+from optimizations import table as optimization_table
+from results import markdown
 from rows import DATA, GAINS, MESSAGES
 
 TOP = Path(__file__).parents[2]
@@ -244,23 +246,11 @@ def crowd(results):
 
 
 def optimizations(results):
-    yield "optimization", "workload", "link", *HEADINGS.values()
-    for name, workload in WORKLOADS.items():
-        cells = (
-            " / ".join(
-                results.median(f"optimization/{name}", f"{figure} {side}")
-                for side in ("on", "off")
-            )
-            for figure in HEADINGS
-        )
-        later = ", in a later run" * (workload.period is Period.LATER_RUN)
-        yield f"`{name}`", workload.description + later, workload.link, *cells
+    return optimization_table(results)
 
 
 def render(name, results):
-    heading, *rows = globals()[name](results)
-    first, *others = (f"| {' | '.join(it)} |\n" for it in [heading, *rows])
-    return "".join([first, "|---" * len(heading) + "|\n", *others])
+    return markdown(globals()[name](results))
 
 
 def outdated(results):

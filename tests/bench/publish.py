@@ -34,19 +34,6 @@ def measure_row(mos, name, direction):
     return run.measure_round(options, *word.split(":"))
 
 
-def measure_optimization(mos, name, direction):
-    options = argparse.Namespace(mos=mos)
-    sides = ["on", "off"][::direction]
-    runs = {it: optimizations.run_side(options, name, it) for it in sides}
-    if runs["on"]["output"] != runs["off"]["output"]:
-        sys.exit(f"{name}: the outputs differ")
-    return {
-        f"{figure} {side}": it[figure]
-        for side, it in runs.items()
-        for figure in optimizations.HEADINGS
-    }
-
-
 def measure_operation(mos, name, _):
     report = json.loads(subprocess.check_output([mos, "bench", "--json", name]))
     placement = "Two" if name.startswith("away") else "One"
@@ -65,7 +52,7 @@ def measure_crowd(mos, *_):
 
 
 METHODS = {
-    "optimization": measure_optimization,
+    "optimization": optimizations.measure_round,
     "operation": measure_operation,
     "crowd": measure_crowd,
 }

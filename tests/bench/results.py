@@ -16,6 +16,13 @@ def number(value):
     return f"{value:#.2g}".rstrip(".")
 
 
+def markdown(table):
+    """The first row has the headings."""
+    heading, *rows = table
+    first, *others = (f"| {' | '.join(it)} |\n" for it in [heading, *rows])
+    return "".join([first, "|---" * len(heading) + "|\n", *others])
+
+
 @dataclass
 class Results:
     build: str

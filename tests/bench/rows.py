@@ -175,6 +175,23 @@ def rate(options, link, kind, task="call"):
     return row | {"% survived": 100 * cluster.survives_turn(jobs["mos"], options.scale / 4)}
 
 
+def protection(options, link, task):
+    """The tasks per second of the rate rows with the default protection and with --no-survive, as the medians of
+    ten alternating turns on one cluster. "% survived" is for the protected job, as in those rows."""
+    cluster, workers, jobs = Cluster(link, servers=2, cpus=16), 16, {}
+    for side, option in ("default", ""), ("--no-survive", "--no-survive"):
+        command = f"{PYTHON} rate.py {workers} {options.scale} pool {task}"
+        jobs[side] = cluster.start(f"{options.mosrun} --workers -L -h {option} {command}")
+        cluster.migrate(read_line(jobs[side]).split())
+    turns = [{side: float(ask(jobs[side])) for side in list(jobs)[:: (-1) ** turn]} for turn in range(11)]
+    expect_remote(cluster, 2 * workers)
+    finish(jobs["--no-survive"])
+    # The first turn only sizes the others.
+    row = {side: statistics.median(it[side] for it in turns[1:]) for side in jobs}
+    survived = cluster.survives_turn(jobs["default"], options.scale / 4)
+    return row | {"ratio": row["default"] / row["--no-survive"], "% survived": 100 * survived}
+
+
 def survive(options, link, work, kind):
     """Tasks of about one second on a server, with --no-survive ("without") and --survive ("with"), in five
     alternating turns of four tasks. "outside" is the elapsed time beyond the tasks' own CPU time, and
@@ -531,6 +548,8 @@ ROWS = {
     **{f"start-{it}": (start, it) for it in ("joblib", "spawn")},
     **{f"rate-{it}": (rate, it) for it in ("pool", "executor", "joblib")},
     "rate-commands": (rate, "pool", "command"),
+    "protection-pool": (protection, "call"),
+    "protection-commands": (protection, "command"),
     "survive-python": (survive, "python", "pool"),
     "survive-sort": (survive, "sort", "executor"),
     "survive-tree": (survive, "tree", "joblib"),
