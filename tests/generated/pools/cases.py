@@ -139,7 +139,14 @@ DIMENSIONS = {
     # Threads may do so at a barrier with a timeout, also beside a busy child.
     "meet": {"no": 62, "first": 12, "last": 26, "timed": 30, "busy": 30},
     # What a task runs.
-    "inner": {"none": 72, "pool": 7, "executor": 7, "threads": 4, "command": 10},
+    "inner": {
+        "none": 65,
+        "asyncio": 7,
+        "pool": 7,
+        "executor": 7,
+        "threads": 4,
+        "command": 10,
+    },
 }
 
 
