@@ -335,7 +335,7 @@ impl Guest {
         index: ThreadIndex,
         channel: u64,
     ) -> io::Result<bool> {
-        self.task.fds_mut().forget_epoll_modes();
+        self.task.fds_mut().forget_level_triggered();
         self.restart_unlogged_waits(index)?;
         let current = &mut self.task.current(index);
         if !current.has_journal() {

@@ -57,8 +57,8 @@ impl Guest {
         Ok(())
     }
 
-    /// For load balancing, a syscall counts as the requests that it has needed. Recovery points do not
-    /// count, because their budget bounds them.
+    /// For load balancing, a syscall counts as the requests that it has needed. The contents of recovery
+    /// points do not count: a large one would make the guest seem to wait for home all the time.
     fn dispatch(&mut self, index: ThreadIndex, call: &Syscall) -> io::Result<()> {
         self.end_write_burst(index)?;
         let before = self.task.current(index).deputy().requests_outside_journal();

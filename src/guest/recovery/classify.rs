@@ -3,7 +3,6 @@
 use std::io;
 
 use super::budget::Budget;
-use super::epoll::is_plain_wait;
 use super::forks::classify_fork;
 use crate::guest::host::Syscall;
 use crate::guest::mm::{Memory, pages};
@@ -105,7 +104,6 @@ pub(super) fn classify(
         ("rt_sigaction", _) if may_discard_signal(current, call) => Need::Point((0, 0)),
         // A recovery would deliver these signals before the wait.
         ("ppoll" | "pselect6", _) if blocks_further_signals(current, call) => Need::Point((0, 0)),
-        _ if is_plain_wait(current, call) => Need::Nothing,
         _ if opens_below(current, call, b"/proc/mosix/m") => Need::Commit("it uses a mailbox"),
         _ => match traces::trace(call.nr, &call.args) {
             Trace::Nothing => Need::Nothing,

@@ -16,7 +16,7 @@ use crate::image::store::journal::Mode;
 use crate::migrate::fault;
 use crate::sys::abi;
 use crate::sys::ids::Pid;
-use crate::syscall::{epoll, table, traces};
+use crate::syscall::table;
 
 /// A longer burst ends the protection, since the process is faster without it.
 const MAX_EFFECTS: u32 = 2048;
@@ -140,5 +140,5 @@ fn is_brief(current: &mut Current, call: &Syscall) -> io::Result<bool> {
 
 /// Whether a gap must end before a syscall without an effect, since it may keep the deputy busy for long.
 pub fn may_block_deputy(call: &Syscall) -> bool {
-    traces::waits(call.nr) && call.nr != abi::SYS_CLOCK_NANOSLEEP || epoll::waits(call.nr)
+    crate::syscall::traces::waits(call.nr) && call.nr != abi::SYS_CLOCK_NANOSLEEP
 }

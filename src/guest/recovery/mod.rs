@@ -93,6 +93,8 @@ pub struct Protection {
     logged: HashMap<Pid, u64>,
     /// False once it may have added an edge-triggered entry to an epoll instance, or sent an fd.
     allows_plain_waits: bool,
+    /// Since the last point, it has written to a file or a terminal without one.
+    has_output_without_point: bool,
     /// It has opened a file for reading since the last point.
     has_opened: bool,
     /// The signals that had handlers at the last point.
@@ -134,6 +136,7 @@ impl Protection {
             cpu: Duration::ZERO,
             logged: HashMap::new(),
             allows_plain_waits: true,
+            has_output_without_point: false,
             has_opened: false,
             caught: 0,
             blocked: 0,
@@ -215,6 +218,9 @@ impl Protection {
         }
         let awaits_point = self.is_in_gap() || self.appends.has_undoable_pwrite();
         Ok(match need {
+            Need::Log if !awaits_point && self.may_wait_without_point(current, call) => {
+                Need::Nothing
+            }
             Need::Nothing if awaits_point && gap::may_block_deputy(call) => Need::Point((0, 0)),
             need => need,
         })
@@ -394,6 +400,7 @@ impl Protection {
         forward: &mut Forward,
     ) -> io::Result<bool> {
         self.task_log.close();
+        self.has_output_without_point = true;
         match output {
             Output::Terminal(fd) => current.set_stub_word(TERMINAL, fd.arg())?,
             Output::File(target) if self.appends.prepare_undo(current, target)? => {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::guest::host::Syscall;
-use crate::guest::task::fd_table::descriptor::{Descriptor, EpollMode, FdKind};
+use crate::guest::task::fd_table::descriptor::{Descriptor, FdKind};
 use crate::sys::ids::Fd;
 use crate::syscall::foregone::{self, Around, Foregone, Shown};
 use crate::syscall::streams::Transfer;
@@ -285,9 +285,9 @@ impl FdTable {
             .for_each(|info| info.proven = None);
     }
 
-    pub(crate) fn forget_epoll_modes(&mut self) {
+    pub(crate) fn forget_level_triggered(&mut self) {
         for descriptor in self.entries.values_mut() {
-            descriptor.epoll = EpollMode::default();
+            descriptor.is_level_triggered = false;
         }
     }
 

@@ -59,7 +59,6 @@ use crate::wire::channel::BIG_AREAS;
 
 pub(crate) use current::Opened;
 pub use current::{HIGH_FDS, batched, padded};
-pub(crate) use fd_table::descriptor::EpollMode;
 pub use fd_table::descriptor::{Descriptor, FdKind, Medium, Server, is_read, is_read_or_write};
 pub use fd_table::may_open_interface;
 pub use forwarded::ForwardedMaps;

@@ -1,13 +1,17 @@
-// event_loop MODE: waits 300 times on an epoll instance with a level-triggered entry, once the file "begin"
+// event_loop MODE: waits 1,000 times on an epoll instance with a level-triggered entry, once the file "begin"
 // exists, and prints the number of events. It then does what MODE says, and exits once "end" exists.
 //
-// With any MODE but "level", a one-shot entry for the FIFO "fifo" follows, and a thread waits for its event.
+// "level" does nothing more. "signal" waits without a timeout until SIGTERM ends that. "output" writes 3,000
+// lines, and then keeps waiting briefly.
+//
+// With any other MODE, a one-shot entry for the FIFO "fifo" follows, and a thread waits for its event.
 // The entry is added before the first wait ("early"), by the waiting thread ("own"), or during its wait:
 // by another thread ("thread"), a new child ("child"), a child that has inherited the instance before the
 // first wait ("inherited"), or one that receives it over a socket ("sent").
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <pthread.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -22,13 +26,15 @@ static void await_file(const char *name) {
     while (access(name, F_OK)) usleep(2000);
 }
 
+static void on_signal(int signo) {}
+
 static void add_one_shot(void) {
     struct epoll_event event = {EPOLLIN | EPOLLONESHOT, {.u64 = 7}};
     if (epoll_ctl(epoll, EPOLL_CTL_ADD, fifo, &event)) abort();
 }
 
 static void *take_event(void *event) {
-    while (epoll_wait(epoll, event, 1, -1) != 1) {}
+    while (epoll_wait(epoll, event, 1, 900) != 1) {}
     await_file("end");
     return NULL;
 }
@@ -58,10 +64,16 @@ int main(int count, char **words) {
     printf("%d\n", epoll), fflush(stdout);
 
     await_file("begin");
-    for (int turn = 0; turn < 300; turn++) events += epoll_wait(epoll, &event, 1, 1);
+    for (int turn = 0; turn < 1000; turn++) events += epoll_wait(epoll, &event, 1, 1);
     epoll_ctl(epoll, EPOLL_CTL_DEL, sockets[0], NULL);
     printf("%d\n", events), fflush(stdout);
     if (IS("level")) return await_file("end"), 0;
+    if (IS("signal")) return signal(SIGTERM, on_signal), epoll_wait(epoll, &event, 1, -1) != -1;
+    if (IS("output")) {
+        for (int line = 0; line < 3000; line++) printf("%d\n", line), fflush(stdout);
+        while (access("end", F_OK)) epoll_wait(epoll, &event, 1, 7);
+        return 0;
+    }
 
     if (IS("own")) add_one_shot();
     pthread_t thread;

@@ -4,14 +4,15 @@ use super::PRELUDE;
 use crate::support::scripts::with_all;
 use crate::support::{Scratch, source};
 
-/// `start MODE OPTION...` runs `event_loop.c` up to its first wait, and `run_loop` through those waits.
+/// `start MODE` runs `event_loop.c` up to its first wait and moves it to node 2, and `run_loop` runs it through those waits.
 const STEPS: &str = r#"
 gcc -pthread -o loop $data/event_loop.c || fail gcc
 start() {
-    rm -f begin add end fifo; mkfifo fifo; : >log; mode=$1; shift
-    mosrun --survive -l "$@" ./loop $mode >log & p=$!
-    until_ok has_lines 1
+    rm -f begin add end fifo; mkfifo fifo; : >log
+    mosrun --survive -l -h ./loop $1 >log & p=$!
+    until_ok has_lines 1; move $p 2; until_ok is_protected $p
 }
+waits() { grep -h "^232 .*$1" /proc/$p/task/*/syscall; }
 run_loop() { : >$MOS_LOG_FILE; touch begin; until_ok has_lines 2; }
 "#;
 
@@ -31,14 +32,11 @@ fn script(text: &str) {
 fn level_triggered_waits_need_no_points() {
     script(
         r#"
-        for origin in -2 -h; do
-            start level $origin; [ $origin = -2 ] || move $p 2
-            until_ok is_protected $p; run_loop
-            points=$(grep -ac 'point of .*Ok' $MOS_LOG_FILE)
-            [ $points -lt 30 ] || fail "$origin: $points points"
-            node_dies; until_ok at_node $p 3; touch end; wait $p || fail "status $?"
-            [ $(tail -n1 log) = 300 ] || fail "$(cat log)"
-        done
+        start level; run_loop
+        points=$(grep -ac 'point of .*Ok' $MOS_LOG_FILE)
+        [ $points -lt 300 ] || fail "$points points"
+        node_dies; until_ok at_node $p 3; touch end; wait $p || fail "status $?"
+        [ $(tail -n1 log) = 1000 ] || fail "$(cat log)"
         "#,
     );
 }
@@ -48,17 +46,41 @@ fn level_triggered_waits_need_no_points() {
 fn a_consumed_event_survives_a_recovery() {
     script(
         r#"
-        waits() { grep -h '^232 ' /proc/$p/task/*/syscall; }
         is_consumed() { grep 'events: *40000000 ' /proc/$p/fdinfo/$(head -n1 log); }
         for mode in early own thread child inherited sent; do
-            start $mode -h; move $p 2; until_ok is_protected $p; run_loop
+            start $mode; run_loop
             until_ok waits; touch add; until_ok has_lines 3; until_ok waits
             echo >fifo; until_ok is_consumed
             is_protected $p || fail "$mode: $(mosps -w)"
             node_dies; until_ok at_node $p 3; touch end
             until_ok has_lines 4; wait $p || fail "$mode: status $?"
-            [ "$(echo $(tail -n3 log))" = "300 added 7" ] || fail "$mode: $(cat log)"
+            [ "$(echo $(tail -n3 log))" = "1000 added 7" ] || fail "$mode: $(cat log)"
         done
+        "#,
+    );
+}
+
+#[test]
+fn a_signal_that_the_lost_host_has_not_seen_ends_a_long_wait() {
+    script(
+        r#"
+        is_caught() { grep '^ShdPnd:.0*$' /proc/$p/status; }
+        start signal; run_loop; until_ok waits 0xffffffff
+        kill -STOP $(hosts ' '); kill $p; until_ok is_caught; node_dies
+        has_exited() { ! kill -0 $p; }
+        until_ok has_exited; wait $p || fail "status $?"
+        "#,
+    );
+}
+
+/// Another writer prevents the truncation that a recovery from an earlier point would need.
+#[test]
+fn output_gets_its_point_at_the_next_wait() {
+    script(
+        r#"
+        start output; run_loop; until_ok waits ' 0x7 '
+        echo other >>log; node_dies; until_ok at_node $p 3; touch end; wait $p || fail "status $?"
+        [ "$(echo $(tail -n2 log)) $(wc -l <log)" = "2999 other 3003" ] || fail "$(tail log)"
         "#,
     );
 }

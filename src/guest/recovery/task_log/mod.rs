@@ -387,7 +387,6 @@ impl Protection {
         call: &Syscall,
         result: i64,
     ) -> io::Result<()> {
-        self.track_epoll(current, call, result);
         let awaited = self.task_log.awaited.remove(&call.tid());
         if self.is_output_for_log(call) {
             self.task_log.close_for(current, "a write without an entry");

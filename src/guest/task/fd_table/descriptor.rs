@@ -34,23 +34,6 @@ pub enum Medium {
     Other,
 }
 
-/// Whether a wait on an epoll fd can consume events.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum EpollMode {
-    Unknown {
-        waits: u8,
-    },
-    /// It has only such entries, and no other process has the instance.
-    LevelTriggered,
-    Other,
-}
-
-impl Default for EpollMode {
-    fn default() -> EpollMode {
-        EpollMode::Unknown { waits: 0 }
-    }
-}
-
 /// An fd's kind, and what is known about it. All but the kind may be reset at any time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Descriptor {
@@ -74,7 +57,10 @@ pub struct Descriptor {
     /// Transfers while it might have been one.
     pub transfers: u32,
     pub writes: WriteRate,
-    pub(crate) epoll: EpollMode,
+    /// It is an epoll instance that has only such entries, and that no other process has.
+    pub(crate) is_level_triggered: bool,
+    /// The calls of `epoll_wait` on it since the warden was last asked whether it is.
+    pub(crate) epoll_waits: u8,
     /// What earlier results have proved, if only that it is open.
     pub proven: Option<Shown>,
 }

@@ -15,8 +15,7 @@ use crate::home::warden::tree::Request;
 use crate::image::store::journal;
 use crate::sys::btrfs::Volume;
 use crate::sys::ids::{Fd, Pid};
-use crate::sys::{locks, process, procfs, sharers, tracked};
-use crate::syscall::epoll;
+use crate::sys::{locks, process, procfs, tracked};
 use crate::wire::control::Target;
 use crate::wire::events::{Change, Event};
 use crate::wire::warden::{self, Word};
@@ -61,7 +60,7 @@ impl Warden {
                 let flags = reopen_flags(pid, fd.0).filter(|_| self.followers.may_close(pid, fd));
                 flags.map_or(-1, i64::from).pack()
             }
-            IsLevelTriggered(fd) => is_level_triggered(pid, fd).pack(),
+            IsLevelTriggered(fd) => self.epoll_queries.is_level_triggered(pid, fd).pack(),
             MayDeferWrites(is_btrfs, volume, room_mb) => {
                 let has_room = !is_btrfs || Volume(volume).room() >> 20 >= room_mb.into();
                 (has_room && !self.losses.has_any_failed_write).pack()
@@ -194,18 +193,4 @@ fn reopen_flags(pid: Pid, fd: i32) -> Option<u32> {
             .eq([fd])
         && (file.uid(), file.mode() & 0o600) == (procfs::status(pid.0).ok()?.uid, 0o600);
     may_reopen.then_some(flags)
-}
-
-/// Whether `fd` is an epoll instance on which no wait consumes an event, and that only `pid` can change.
-fn is_level_triggered(pid: Pid, fd: Fd) -> bool {
-    let has_only_such_entries = || {
-        let fdinfo = procfs::facts(pid.0, fd.0).ok();
-        let entries = fdinfo.and_then(|it| procfs::listed(&it));
-        entries.is_some_and(|all| all.iter().all(|it| it.events & epoll::CONSUMED == 0))
-    };
-    // The search for other owners is slow, and one of them may add an entry before it closes the fd.
-    procfs::descriptor(pid.0, fd.0).is_ok_and(|it| it == "anon_inode:[eventpoll]")
-        && has_only_such_entries()
-        && sharers::is_sole_owner(pid, fd)
-        && has_only_such_entries()
 }
