@@ -15,8 +15,8 @@ use crate::syscall::epoll::{self, Readiness};
 use crate::syscall::{self, GuestMemory};
 use crate::wire::warden::IsLevelTriggered;
 
-/// A query can take as long as the points of this many waits.
-const WAITS_BEFORE_QUERY: u8 = 100;
+/// A query is not worthwhile for an instance that is used only briefly.
+const WAITS_BEFORE_QUERY: u8 = 16;
 /// A wait needs a point if it may end later than this after the last one. That bounds the waiting that a
 /// recovery repeats, and lets a signal that arrives during an outage end a long wait.
 const MAX_WITHOUT_POINT: Duration = Duration::from_secs(1);
