@@ -118,7 +118,7 @@ class Trial:
 
 
 def median(runs, name):
-    return number(statistics.median(it[name] for it in runs))
+    return number(round(statistics.median(it[name] for it in runs), 2))
 
 
 def spread(runs, name):
@@ -162,7 +162,7 @@ def parse_arguments():
     add(
         "--rounds", type=int, default=MAX_ROUNDS, help="at most this many (%(default)s)"
     )
-    add("--minutes", type=float, default=10, help="stop the rounds then (%(default)s)")
+    add("--minutes", type=float, default=12, help="stop the rounds then (%(default)s)")
     add(
         "--release",
         help=f"apply the lines of {EXCEPTIONS.name} for this previous release",
