@@ -111,9 +111,11 @@ fn a_new_warden_thaws_the_workers_of_an_interrupted_checkpoint() {
             until_ok has_started 3; set -- $(cat pids)
             for it in $2 $3; do move $it 2; touch grow$it; until_ok test -e grown$it; done
             move $1 preempt
+            # A new mover has the warden's command line until it calls exec.
+            warden=$(pgrep -n -f "^mos-warden .*pid:$p,")
             mosmigrate $p checkpoint
             is_stopped() {{ mover=$(pgrep -r T -P $warden -x mos-mover); }}
-            warden=$(pgrep -n -f "^mos-warden .*pid:$p,"); until_ok is_stopped
+            until_ok is_stopped
             is_frozen() {{ mosps | grep -q "^ *$1 .* P "; }}
             is_frozen $2 || is_frozen $3 || fail "none is frozen: $(mosps)"
             kill -9 $warden; kill -CONT $mover

@@ -458,7 +458,7 @@ END
         # The start time of a process is rounded down.
         until_ok $python -c "import os, time; assert time.time() > os.stat('$directory/older').st_ctime + 0.05"
         for kind in "" --tree; do
-            rm -f mark go keep.*
+            rm -f mark go keep.* restart
             mosrun $kind -C keep $python shm.py $directory/made 2>>errors$kind & p=$!
             until_ok test -e mark; saved $p chkexit; wait $p; is_named errors$kind
             mosrun -R keep.1 2>restart & p=$!
