@@ -180,10 +180,13 @@ def run_side(mos, name, side):
     return run | {"megabytes": run["sent"] + run["received"]}
 
 
-def measure_round(mos, name, direction):
+def measure_round(mos, name, direction, earlier_outputs=None):
+    """The outputs must be equal, also to those in the set `earlier_outputs`, which they join."""
     runs = {it: run_side(mos, name, it) for it in ["on", "off"][::direction]}
-    if runs["on"]["output"] != runs["off"]["output"]:
-        sys.exit(f"{name}: the outputs differ")
+    outputs = set() if earlier_outputs is None else earlier_outputs
+    outputs.update(it["output"] for it in runs.values())
+    if len(outputs) > 1:
+        sys.exit(f"{name}: the outputs differ: {outputs}")
     return {
         f"{figure} {side}": it[figure]
         for side, it in runs.items()
@@ -227,9 +230,10 @@ def main():
     options.began = time.monotonic()
     results = Results(build="", machine="")
     for name in options.only:
+        outputs = set()
         for turn in range(ROUNDS):
             show_progress(options, f"{name}, round {turn + 1}")
-            figures = measure_round(options.mos, name, (-1) ** turn)
+            figures = measure_round(options.mos, name, (-1) ** turn, outputs)
             results.add(f"optimization/{name}", figures)
     show_progress(options, "")
     print(markdown(table(results, options.only)), end="")
