@@ -144,12 +144,12 @@ class Runner(unittest.TestCase):
 
     def test_no_round_ends_after_the_time_limit(self):
         has_failed, output, order = self.run_main({"points": 1300})
-        self.assertEqual((has_failed, len(order.split())), (True, 9))
+        self.assertEqual((has_failed, len(order.split())), (True, 11))
         self.assertIn("No time was left for further rounds of: pool", output)
 
     def test_each_failure_is_named(self):
         for new, text in [
-            ({"points": 9000}, "pool points: WORSE: 9000 (9000 to 9000) against 1000"),
+            ({"points": 9000}, "pool points: WORSE: 9,000 (9,000 to 9,000) against 1,000"),
             ({"output": "wrong"}, "'wrong' instead of 'right'"),
             ({"remote-processes": 0}, "only 0 processes ran remotely"),
             ({"requests": 0}, "shows no requests"),
