@@ -44,7 +44,7 @@ impl Guest {
             return Ok(Some(Action::Reply(result)));
         }
         if let Some(protection) = &mut self.protection
-            && protection.ends_plain_waits(&mut self.task.current(index), call)
+            && protection.ends_repeatable_waits(&mut self.task.current(index), call)
         {
             self.restart_unlogged_waits(index)?;
         }

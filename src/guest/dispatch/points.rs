@@ -234,7 +234,7 @@ impl Guest {
         self.restart(recovery::waits_for_input)
     }
 
-    /// Makes the threads in an `epoll_wait` without a point repeat it, since it may soon consume events.
+    /// Lets each `epoll_wait` without a point complete or start again, since it may soon consume events.
     pub(super) fn restart_unlogged_waits(&mut self, index: ThreadIndex) -> io::Result<()> {
         if !self.task.has_journal() {
             return Ok(());

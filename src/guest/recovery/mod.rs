@@ -91,8 +91,8 @@ pub struct Protection {
     cpu: Duration,
     /// The ID of each thread's last syscall with an effect.
     logged: HashMap<Pid, u64>,
-    /// False once it may have added an edge-triggered entry to an epoll instance, or sent an fd.
-    allows_plain_waits: bool,
+    /// It may have added an edge-triggered or one-shot entry to an epoll instance, or sent an fd.
+    may_consume_events: bool,
     /// Since the last point, it has written to a file or a terminal without one.
     has_output_without_point: bool,
     /// It has opened a file for reading since the last point.
@@ -135,7 +135,7 @@ impl Protection {
             usage: UsageReport::default(),
             cpu: Duration::ZERO,
             logged: HashMap::new(),
-            allows_plain_waits: true,
+            may_consume_events: false,
             has_output_without_point: false,
             has_opened: false,
             caught: 0,
@@ -233,7 +233,7 @@ impl Protection {
             _ if is_queue_call(call.nr, &call.args) => {
                 self.mode() == Mode::Requested || self.lacks_task_log()
             }
-            _ if epoll::is_plain_wait(task, call) => false,
+            _ if epoll::is_repeatable_wait(task, call) => false,
             Trace::Seen if matches!(call.nr, abi::SYS_WRITE | abi::SYS_WRITEV) => {
                 medium() != Some(Medium::File)
             }

@@ -14,8 +14,7 @@ use crate::sys::mem::{self, word32};
 use crate::sys::process::tgkill;
 use crate::sys::seccomp::Response;
 use crate::sys::status::Status;
-use crate::sys::stub::stage::journal::LOGGED;
-use crate::syscall::{self, epoll, traces};
+use crate::syscall::{self, traces};
 
 /// The offset of the saved mask in `rt_sigframe`, after the return address, `uc_flags`, `uc_link`,
 /// `uc_stack` and `uc_mcontext`.
@@ -141,10 +140,7 @@ impl Current<'_> {
         }
         let ends_wait = match self.thread().phase() {
             Phase::Blocked(..) => true,
-            Phase::Forwarded(sent) => {
-                let is_saved = sent.forward.request.flags & LOGGED != 0;
-                traces::waits(sent.call.nr) || epoll::waits(sent.call.nr) && !is_saved
-            }
+            Phase::Forwarded(sent) => traces::waits(sent.call.nr),
             _ => false,
         };
         self.was_woken |= ends_wait;

@@ -1,15 +1,17 @@
 // event_loop MODE: waits 1,000 times on an epoll instance with a level-triggered entry, once the file "begin"
 // exists, and prints the number of events. It then does what MODE says, and exits once "end" exists.
 //
-// "level" does nothing more. "signal" waits without a timeout until SIGTERM ends that. "output" writes 3,000
-// lines, and then keeps waiting briefly.
+// "level" does nothing more. "signal" waits for up to an hour, until SIGTERM ends that. "brief" waits 200 times
+// for a millisecond. All other waits have a timeout of zero. "output" writes 3,000 lines, and then
+// repeats its wait.
 //
-// With any other MODE, a one-shot entry for the FIFO "fifo" follows, and a thread waits for its event.
-// The entry is added before the first wait ("early"), by the waiting thread ("own"), or during its wait:
+// With any other MODE, a one-shot entry for the FIFO "fifo" follows, and a thread waits until it has its event.
+// The entry is added before the first wait ("early"), before that thread starts ("own"), or during its waits:
 // by another thread ("thread"), a new child ("child"), a child that has inherited the instance before the
 // first wait ("inherited"), or one that receives it over a socket ("sent").
 #define _GNU_SOURCE
 #include <fcntl.h>
+#include <poll.h>
 #include <pthread.h>
 #include <signal.h>
 #include <stdio.h>
@@ -33,8 +35,13 @@ static void add_one_shot(void) {
     if (epoll_ctl(epoll, EPOLL_CTL_ADD, fifo, &event)) abort();
 }
 
+// The poll needs no point, and shows the test that a wait has returned.
+static int wait_and_pause(struct epoll_event *event) {
+    return epoll_wait(epoll, event, 1, 0) == 1 || poll(&(struct pollfd){sockets[0], POLLIN}, 1, 100);
+}
+
 static void *take_event(void *event) {
-    while (epoll_wait(epoll, event, 1, 900) != 1) {}
+    while (!wait_and_pause(event)) {}
     await_file("end");
     return NULL;
 }
@@ -64,14 +71,18 @@ int main(int count, char **words) {
     printf("%d\n", epoll), fflush(stdout);
 
     await_file("begin");
-    for (int turn = 0; turn < 1000; turn++) events += epoll_wait(epoll, &event, 1, 1);
+    for (int turn = 0; turn < 1000; turn++) events += epoll_wait(epoll, &event, 1, 0);
     epoll_ctl(epoll, EPOLL_CTL_DEL, sockets[0], NULL);
     printf("%d\n", events), fflush(stdout);
     if (IS("level")) return await_file("end"), 0;
-    if (IS("signal")) return signal(SIGTERM, on_signal), epoll_wait(epoll, &event, 1, -1) != -1;
+    if (IS("signal")) return signal(SIGTERM, on_signal), epoll_wait(epoll, &event, 1, 3600000) != -1;
+    if (IS("brief")) {
+        for (int turn = 0; turn < 200; turn++) epoll_wait(epoll, &event, 1, 1);
+        return puts("waited") < 0;
+    }
     if (IS("output")) {
         for (int line = 0; line < 3000; line++) printf("%d\n", line), fflush(stdout);
-        while (access("end", F_OK)) epoll_wait(epoll, &event, 1, 7);
+        while (access("end", F_OK)) wait_and_pause(&event);
         return 0;
     }
 

@@ -12,7 +12,10 @@ start() {
     mosrun --survive -l -h ./loop $1 >log & p=$!
     until_ok has_lines 1; move $p 2; until_ok is_protected $p
 }
-waits() { grep -h "^232 .*$1" /proc/$p/task/*/syscall; }
+is_in_syscall() { grep -h "^$1 " /proc/$p/task/*/syscall; }
+waits() { is_in_syscall 232; }
+pauses() { is_in_syscall 7; }
+count_points() { points=$(grep -ac 'point of .*Ok' $MOS_LOG_FILE); }
 run_loop() { : >$MOS_LOG_FILE; touch begin; until_ok has_lines 2; }
 "#;
 
@@ -29,11 +32,10 @@ fn script(text: &str) {
 }
 
 #[test]
-fn level_triggered_waits_need_no_points() {
+fn level_triggered_waits_without_a_delay_need_no_points() {
     script(
         r#"
-        start level; run_loop
-        points=$(grep -ac 'point of .*Ok' $MOS_LOG_FILE)
+        start level; run_loop; count_points
         [ $points -lt 300 ] || fail "$points points"
         node_dies; until_ok at_node $p 3; touch end; wait $p || fail "status $?"
         [ $(tail -n1 log) = 1000 ] || fail "$(cat log)"
@@ -49,7 +51,7 @@ fn a_consumed_event_survives_a_recovery() {
         is_consumed() { grep 'events: *40000000 ' /proc/$p/fdinfo/$(head -n1 log); }
         for mode in early own thread child inherited sent; do
             start $mode; run_loop
-            until_ok waits; touch add; until_ok has_lines 3; until_ok waits
+            until_ok pauses; touch add; until_ok has_lines 3; until_ok pauses
             echo >fifo; until_ok is_consumed
             is_protected $p || fail "$mode: $(mosps -w)"
             node_dies; until_ok at_node $p 3; touch end
@@ -65,10 +67,21 @@ fn a_signal_that_the_lost_host_has_not_seen_ends_a_long_wait() {
     script(
         r#"
         is_caught() { grep '^ShdPnd:.0*$' /proc/$p/status; }
-        start signal; run_loop; until_ok waits 0xffffffff
+        start signal; run_loop; until_ok waits
         kill -STOP $(hosts ' '); kill $p; until_ok is_caught; node_dies
         has_exited() { ! kill -0 $p; }
         until_ok has_exited; wait $p || fail "status $?"
+        "#,
+    );
+}
+
+/// Without its point, a recovery would run the handler of a signal before the wait that it has ended.
+#[test]
+fn even_the_shortest_delay_needs_a_point() {
+    script(
+        r#"
+        start brief; run_loop; wait $p || fail "status $?"
+        count_points; [ $points -ge 200 ] || fail "$points points"
         "#,
     );
 }
@@ -78,7 +91,7 @@ fn a_signal_that_the_lost_host_has_not_seen_ends_a_long_wait() {
 fn output_gets_its_point_at_the_next_wait() {
     script(
         r#"
-        start output; run_loop; until_ok waits ' 0x7 '
+        start output; run_loop; until_ok pauses
         echo other >>log; node_dies; until_ok at_node $p 3; touch end; wait $p || fail "status $?"
         [ "$(echo $(tail -n2 log)) $(wc -l <log)" = "2999 other 3003" ] || fail "$(tail log)"
         "#,
