@@ -99,6 +99,9 @@ pub(crate) const CHILD_POINT: &str = "recovery.child";
 pub(crate) const BATCH_POINT: &str = "recovery.batch";
 pub(crate) const GAP_POINT: &str = "recovery.gap";
 
+/// A mover is about to report the outcome of a recovery.
+pub(crate) const RECOVERED_POINT: &str = "recovery.outcome";
+
 /// A later recovery point that could be omitted is about to be stored. A failure makes it too expensive.
 pub(crate) const OMISSIBLE_POINT: &str = "recovery.omissible";
 
@@ -203,6 +206,7 @@ pub fn point(name: &'static str) -> io::Result<()> {
                 CHILD_POINT,
                 BATCH_POINT,
                 GAP_POINT,
+                RECOVERED_POINT,
                 OMISSIBLE_POINT,
                 JOURNAL_POINT,
                 CHANNEL_POINT,

@@ -218,6 +218,22 @@ fn a_copy_loop_continues_after_its_last_batch() {
 }
 
 #[test]
+fn a_recovery_is_reported_although_the_process_exits_before_its_mover() {
+    let text = r#"
+        gcc -o copy $data/copy_loop.c || fail gcc
+        mkfifo end
+        mosrun --survive -L --summary sh -c './copy & wait; echo $! >reaped; read line <end' >out 2>errors & job=$!
+        is_stopped() { mover=$(pgrep -r T -f "^mos-mover .*pid:$(cat reaped),"); }
+        until_ok test -s reaped; until_ok is_stopped
+        # The warden now looks for processes that have exited.
+        mosps >/dev/null
+        kill -CONT $mover; echo >end; wait $job
+        until_ok grep "was recovered" errors
+        "#;
+    faulty("recovery.batch:die,recovery.outcome:stop", &script(text));
+}
+
+#[test]
 fn a_journal_stays_near_the_size_of_the_memory_that_it_saves() {
     let data = source("recovery");
     let text = format!("data={data:?} option=--survive seconds=0 rounds=1; . $data/churn.sh");

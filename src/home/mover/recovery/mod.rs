@@ -24,6 +24,7 @@ use crate::config::Paths;
 use crate::home::mover::capture::process::Process;
 use crate::home::mover::send_saved::send_saved;
 use crate::home::mover::{FromMover, OutJob, register};
+use crate::migrate::fault;
 use crate::sys::cpu;
 use crate::sys::tracked;
 use crate::wire::client::Client;
@@ -79,6 +80,7 @@ pub(crate) fn run(job: &RecoveryJob, mut warden: UnixStream) -> io::Result<()> {
         Err(why) => Outcome::Stayed(why),
     };
     log::debug!("recovery of process {pid}: {outcome:?}");
+    fault::point(fault::RECOVERED_POINT)?;
     write_frame(&mut warden, &FromMover::Result(outcome))
 }
 

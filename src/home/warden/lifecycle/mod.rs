@@ -113,10 +113,10 @@ impl Warden {
     fn refresh_from(&mut self, pids: Vec<Pid>) {
         let mut dead = pids.clone();
         dead.retain(|pid| !self.tree.is_alive(*pid));
-        // If a process exits during its checkpoint, the mover reports the outcome.
-        for pid in dead.extract_if(.., |pid| {
-            self.movers.of(*pid).any(Mover::is_working_locally)
-        }) {
+        // If a process exits during its checkpoint or its recovery, the mover reports the outcome.
+        for pid in Vec::from_iter(dead.extract_if(.., |pid| {
+            self.movers.of(*pid).any(Mover::is_working_locally) || self.is_being_recovered(*pid)
+        })) {
             self.tree.mark_active(pid);
         }
         let mut unvisited = VecDeque::from(pids);

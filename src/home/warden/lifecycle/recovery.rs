@@ -59,6 +59,11 @@ impl Warden {
         }
     }
 
+    /// Whether a mover has yet to report the outcome of a recovery. The process may already have exited.
+    pub(crate) fn is_being_recovered(&self, pid: Pid) -> bool {
+        self.recoveries.is_pending(pid) && self.movers.holds(pid)
+    }
+
     fn choose_node(
         &mut self,
         pid: Pid,

@@ -365,7 +365,8 @@ impl Warden {
         while let Some(left) = deadline.checked_duration_since(Instant::now()) {
             self.collect_exits();
             let is_incomplete = self.cpu_times.awaits_final_reports(&exiting)
-                || self.movers.holds(self.tree.job().root);
+                || self.movers.holds(self.tree.job().root)
+                || (self.tree.pids().into_iter()).any(|pid| self.is_being_recovered(pid));
             let mut sources = self.sources();
             sources.retain(|it| {
                 matches!(
