@@ -18,7 +18,8 @@ has_left() { ! at_node $p 2; }
 ends_well() { touch stop; wait $p && [ "$(cat out)" = ok ] || fail "$case: $(cat out errors)"; }
 survives() { is_protected || fail "$case: $(mosps -w)"; node_dies; until_ok has_left; ends_well; }
 has_lines() { [ $(wc -l <output) = $1 ]; }
-sent_bytes() { until_ok grep protected_share errors; sed -n 's/.*"recovery":{"bytes":\([0-9]*\).*/\1/p' errors; }
+# A host reports at least every 512 kB. One that is lost before its first report leaves "null".
+sent_bytes() { until_ok grep '"recovery":' errors; sed -n 's/.*"recovery":{"bytes":\([0-9]*\).*/\1/p; s/.*"recovery":null.*/0/p' errors; }
 journal_kb() { du -Lk $(find /proc/$p/fd -lname "$PWD/*(deleted)") | cut -f1; }
 "#;
 
@@ -201,7 +202,9 @@ fn the_memory_of_a_protected_worker_leaves_the_ram_of_its_home() {
         is_small() { [ $(awk '/^RssAnon/ { print $2 }' /proc/$p/status) -lt 20000 ]; }
         start home_copy --workers -L -h --summary=json; until_ok test -e done
         until_ok is_small; until_ok is_protected; survives
-        [ $(sent_bytes) -lt 5000000 ] || fail "it has sent its memory home: $(cat errors)"
+        for bytes in "$(sent_bytes)" "$(sed -n 's/.*"bytes_received":\([0-9]*\).*/\1/p' errors)"; do
+            [ "$bytes" -lt 5000000 ] || fail "it has sent its memory home: $(cat errors)"
+        done
         "#;
     playground(2, &script(text));
 }

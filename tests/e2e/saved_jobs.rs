@@ -39,9 +39,13 @@ fn the_newest_complete_checkpoint_is_continued() {
 }
 
 const REPLACE_WARDEN: &str = r#"
+    # If a restart has needed a PID namespace, the warden is in it, and knows the job by another pid.
+    wardens() {
+        pgrep "$@" -f "^mos-warden .*pid:$p," || pgrep "$@" --ns $(pgrep -o -P $p) --nslist pid -f "^mos-warden "
+    }
     replace_warden() {
-        old=$(pgrep -n -f "^mos-warden .*pid:$p,"); kill -9 $old
-        is_replaced() { [ $(pgrep -c -f "^mos-warden .*pid:$p,") = 2 ] && ! kill -0 $old && known $p; }
+        old=$(wardens -n); kill -9 $old
+        is_replaced() { [ $(wardens | wc -l) = 2 ] && ! kill -0 $old && known $p; }
         until_ok is_replaced
     }
 "#;
