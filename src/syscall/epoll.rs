@@ -10,8 +10,6 @@ use crate::sys::abi;
 pub const EDGE: u32 = 1 << 31;
 /// `EPOLLONESHOT` and `EPOLLEXCLUSIVE`: only the kernel can keep count of these.
 pub const UNUSUAL: u32 = 1 << 30 | 1 << 28;
-/// A wait consumes the events of an entry with either of these flags.
-pub(crate) const CONSUMED: u32 = EDGE | libc::EPOLLONESHOT as u32;
 /// What `epoll_ctl` does.
 pub const REMOVES: u64 = 2;
 pub const CHANGES: u64 = 3;

@@ -84,14 +84,14 @@ impl SavedRequest {
 /// Whether a short count can be final although the fd would block. The program may have received it
 /// already, and the rest of the transfer could wait for ever.
 fn may_end_early(nr: u64, args: &[u64; 6], memory: &dyn GuestMemory) -> bool {
+    const CONTROL_LEN: u64 = std::mem::offset_of!(libc::msghdr, msg_controllen) as u64;
+    let has_control = || {
+        memory
+            .read_vec(args[1] + CONTROL_LEN, 8)
+            .is_ok_and(|it| it != [0; 8])
+    };
     match nr {
-        nr::RECVMSG => has_control_data(memory, args[1]),
+        nr::RECVMSG => has_control(),
         _ => copies(nr),
     }
-}
-
-/// Whether the `msghdr` at the address `message` has a buffer for control messages.
-pub(crate) fn has_control_data(memory: &dyn GuestMemory, message: u64) -> bool {
-    const CONTROL_LEN: u64 = std::mem::offset_of!(libc::msghdr, msg_controllen) as u64;
-    (memory.read_vec(message.wrapping_add(CONTROL_LEN), 8)).is_ok_and(|it| it != [0; 8])
 }

@@ -1,6 +1,5 @@
 //! Processes that survive the node that they are at (`mosrun --survive`).
 
-mod event_loops;
 mod onward;
 mod rollback;
 

@@ -43,11 +43,6 @@ impl Guest {
         {
             return Ok(Some(Action::Reply(result)));
         }
-        if let Some(protection) = &mut self.protection
-            && protection.ends_repeatable_waits(&mut self.task.current(index), call)
-        {
-            self.restart_unlogged_waits(index)?;
-        }
         self.prepare_for(index, call)?;
         let current = &mut self.task.current(index);
         if !current.has_journal() {
@@ -335,8 +330,6 @@ impl Guest {
         index: ThreadIndex,
         channel: u64,
     ) -> io::Result<bool> {
-        self.task.fds_mut().forget_level_triggered();
-        self.restart_unlogged_waits(index)?;
         let current = &mut self.task.current(index);
         if !current.has_journal() {
             return Ok(false);

@@ -17,7 +17,6 @@ use crate::sys::procfs;
 const LONG_WAIT: Duration = Duration::from_millis(200);
 /// How long a blocked process may be kept from its input, to send its memory or to interrupt it.
 const MAX_DELAY: Duration = Duration::from_millis(500);
-const THREAD_NOT_INTERRUPTED: &str = "one of its threads cannot be interrupted";
 
 impl Guest {
     /// Call before the threads of a migrated process run.
@@ -234,19 +233,6 @@ impl Guest {
         self.restart(recovery::waits_for_input)
     }
 
-    /// Lets each `epoll_wait` without a point complete or start again, since it may soon consume events.
-    pub(super) fn restart_unlogged_waits(&mut self, index: ThreadIndex) -> io::Result<()> {
-        if !self.task.has_journal() {
-            return Ok(());
-        }
-        self.restart(recovery::is_in_unlogged_wait)?;
-        if (self.task.find_thread(recovery::is_in_unlogged_wait)).is_some() {
-            let why = Some(THREAD_NOT_INTERRUPTED);
-            rollback::commit_before_request(&mut self.task.current(index), why)?;
-        }
-        Ok(())
-    }
-
     fn restart(&mut self, is_waiting: fn(&Thread) -> bool) -> io::Result<()> {
         const POLL_INTERVAL: Duration = Duration::from_millis(100);
         let (end, control) = (Instant::now() + MAX_DELAY, self.task.shared_control());
@@ -356,7 +342,7 @@ impl Guest {
         }
         if self.task.has_journal() && self.task.find_thread(recovery::is_recorded).is_some() {
             if purpose.priority == Priority::Required {
-                let why = Some(THREAD_NOT_INTERRUPTED);
+                let why = Some("one of its threads cannot be interrupted");
                 rollback::commit_before_request(&mut self.task.current(index), why)?;
             }
             return Ok(false);

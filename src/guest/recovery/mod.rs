@@ -14,7 +14,6 @@ mod appends;
 mod budget;
 mod classify;
 mod effects;
-mod epoll;
 mod forks;
 mod gap;
 mod growth;
@@ -37,7 +36,6 @@ pub use self::account::Priority;
 use self::appends::{Appends, Target, Write};
 use self::budget::Budget;
 pub use self::classify::{Need, needs_undo};
-pub use self::epoll::is_in_unlogged_wait;
 pub use self::forks::{classify_in_child, prepare_fork};
 use self::gap::Gap;
 use self::growth::Growth;
@@ -91,10 +89,6 @@ pub struct Protection {
     cpu: Duration,
     /// The ID of each thread's last syscall with an effect.
     logged: HashMap<Pid, u64>,
-    /// It may have added an edge-triggered or one-shot entry to an epoll instance, or sent an fd.
-    may_consume_events: bool,
-    /// Since the last point, it has written to a file or a terminal without one.
-    has_output_without_point: bool,
     /// It has opened a file for reading since the last point.
     has_opened: bool,
     /// The signals that had handlers at the last point.
@@ -135,8 +129,6 @@ impl Protection {
             usage: UsageReport::default(),
             cpu: Duration::ZERO,
             logged: HashMap::new(),
-            may_consume_events: false,
-            has_output_without_point: false,
             has_opened: false,
             caught: 0,
             blocked: 0,
@@ -211,16 +203,12 @@ impl Protection {
         {
             return Ok(need);
         }
-        self.examine_epoll(current, call)?;
         let need = classify::classify(current, call, usage, (mm, &self.account.budget))?;
         if usage == Use::None && matches!(need, Need::Log) {
             self.note_output(current, call)?;
         }
         let awaits_point = self.is_in_gap() || self.appends.has_undoable_pwrite();
         Ok(match need {
-            Need::Log if !awaits_point && self.may_wait_without_point(current, call) => {
-                Need::Nothing
-            }
             Need::Nothing if awaits_point && gap::may_block_deputy(call) => Need::Point((0, 0)),
             need => need,
         })
@@ -233,7 +221,6 @@ impl Protection {
             _ if is_queue_call(call.nr, &call.args) => {
                 self.mode() == Mode::Requested || self.lacks_task_log()
             }
-            _ if epoll::is_repeatable_wait(task, call) => false,
             Trace::Seen if matches!(call.nr, abi::SYS_WRITE | abi::SYS_WRITEV) => {
                 medium() != Some(Medium::File)
             }
@@ -400,7 +387,6 @@ impl Protection {
         forward: &mut Forward,
     ) -> io::Result<bool> {
         self.task_log.close();
-        self.has_output_without_point = true;
         match output {
             Output::Terminal(fd) => current.set_stub_word(TERMINAL, fd.arg())?,
             Output::File(target) if self.appends.prepare_undo(current, target)? => {

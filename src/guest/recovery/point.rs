@@ -126,7 +126,6 @@ impl Protection {
         self.account.budget.on_point(cost, pending);
         self.schedule.on_point(Instant::now(), self.cpu, cost);
         self.appends.on_point();
-        self.has_output_without_point = false;
         self.task_log
             .on_point(current, self.account.budget.mode())?;
         self.refused_time = 0.0;

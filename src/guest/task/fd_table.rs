@@ -285,12 +285,6 @@ impl FdTable {
             .for_each(|info| info.proven = None);
     }
 
-    pub(crate) fn forget_level_triggered(&mut self) {
-        for descriptor in self.entries.values_mut() {
-            descriptor.is_level_triggered = false;
-        }
-    }
-
     /// Another process may now share every open file.
     pub fn share_all(&mut self) {
         self.entries

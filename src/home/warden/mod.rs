@@ -45,7 +45,6 @@ pub struct Warden {
     probes: unresponsive::Probes,
     losses: losses::Losses,
     aftermath: losses::Aftermath,
-    epoll_queries: fs::epoll::EpollQueries,
     followers: fs::followers::Followers,
     software: fs::software::SoftwareService,
     polling: polling::Polling,

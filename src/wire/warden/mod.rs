@@ -123,8 +123,6 @@ requests! {
     "mosusage", 0, PLAIN => ReportUsage(usage: Usage = ARG) -> bool;
     /// The flags with which a recovery could open this file again after a close.
     "mosreopens", 0, PLAIN => ReopenFlags(fd: Fd = ARG) -> u32;
-    /// Whether this is known to be an epoll instance that no other process has, and whose entries are all level-triggered.
-    "mosepoll", 0, PLAIN => IsLevelTriggered(fd: Fd = ARG) -> bool;
     /// Whether writes may be deferred in spite of hidden limits: no deferred write of the job has failed,
     /// and the `sys::btrfs::Volume`, if any, has this much room in each qgroup.
     "mosdefers", 0, PLAIN => MayDeferWrites(is_btrfs: bool = MODE, volume: u32 = LOW, room_mb: u32 = HIGH) -> bool;

@@ -69,7 +69,6 @@ const GOLDEN: &[(Request, &str, u64, u64, u64, bool)] = &[
     (ReportUsage(Usage { bytes: 1000, protected_ns: 2_000_000, cpu_ns: 3_000_000 }),
         "mosusage", 0, 0x100_0020_0003, 0, false),
     (ReopenFlags(FD), "mosreopens", 0, 5, 0, false),
-    (IsLevelTriggered(FD), "mosepoll", 0, 5, 0, false),
     (MayDeferWrites(true, 7, 2), "mosdefers", 0o101, 0x2_0000_0007, 0, false),
     (IsJobTerminal(9), "mosterminal", 0, 9, 0, false),
     (ReportTask(Report { event: Event::Leaving, nmigs: 1, channel: FD, first_hidden: Fd(960) }),

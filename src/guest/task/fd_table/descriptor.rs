@@ -57,10 +57,6 @@ pub struct Descriptor {
     /// Transfers while it might have been one.
     pub transfers: u32,
     pub writes: WriteRate,
-    /// It is an epoll instance that has only such entries, and that no other process has.
-    pub(crate) is_level_triggered: bool,
-    /// The calls of `epoll_wait` on it since the warden was last asked whether it is.
-    pub(crate) epoll_waits: u8,
     /// What earlier results have proved, if only that it is open.
     pub proven: Option<Shown>,
 }

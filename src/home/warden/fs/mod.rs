@@ -1,9 +1,8 @@
-//! Questions about open files: the size limit of private files (`mosrun -X`), readers, and epoll instances.
+//! Questions about open files: the size limit of private files (`mosrun -X`), and readers.
 //!
 //! Only `followers` has per-process state, which lasts until exit. Other answers come from `/proc`
 //! and from the job's storage, so fork, exec and migration need no handling.
 
-pub(crate) mod epoll;
 pub(crate) mod followers;
 pub(crate) mod software;
 

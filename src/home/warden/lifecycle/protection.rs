@@ -60,7 +60,6 @@ impl Warden {
                 let flags = reopen_flags(pid, fd.0).filter(|_| self.followers.may_close(pid, fd));
                 flags.map_or(-1, i64::from).pack()
             }
-            IsLevelTriggered(fd) => self.epoll_queries.is_level_triggered(pid, fd).pack(),
             MayDeferWrites(is_btrfs, volume, room_mb) => {
                 let has_room = !is_btrfs || Volume(volume).room() >> 20 >= room_mb.into();
                 (has_room && !self.losses.has_any_failed_write).pack()

@@ -59,7 +59,7 @@ impl Warden {
         }
     }
 
-    /// Whether a mover has yet to report the outcome of a recovery. The process may already have exited.
+    /// Whether a recovery is pending, and its mover is still at work. The process may already have exited.
     pub(crate) fn is_being_recovered(&self, pid: Pid) -> bool {
         self.recoveries.is_pending(pid) && self.movers.holds(pid)
     }

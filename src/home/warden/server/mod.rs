@@ -190,7 +190,6 @@ impl Warden {
             streams: Default::default(),
             execs: Default::default(),
             survivors: Default::default(),
-            epoll_queries: Default::default(),
             point_budget: PointBudget::new(Instant::now()),
             recoveries: Default::default(),
             shaker: Default::default(),
