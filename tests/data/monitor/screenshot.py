@@ -1,5 +1,6 @@
-"""Takes docs/dashboard.png. Let "mos playground -n6 --memory 256,512 --web" run for a minute, then:
+"""Takes docs/dashboard.png. Start the tutorial's script, and run the second command 40 s later:
 
+mos playground -n2 --cpus 0/1 --web -- mosrun --workers python3 primes.py
 MOS_DASHBOARD=URL MOS_SCREENSHOTS=docs python3 -B tests/data/monitor/screenshot.py
 """
 
