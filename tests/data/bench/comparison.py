@@ -149,7 +149,10 @@ class Runner(unittest.TestCase):
 
     def test_each_failure_is_named(self):
         for new, text in [
-            ({"points": 9000}, "pool points: WORSE: 9,000 (9,000 to 9,000) against 1,000"),
+            (
+                {"points": 9000},
+                "pool points: WORSE: 9,000 (9,000 to 9,000) against 1,000",
+            ),
             ({"output": "wrong"}, "'wrong' instead of 'right'"),
             ({"remote-processes": 0}, "only 0 processes ran remotely"),
             ({"requests": 0}, "shows no requests"),
