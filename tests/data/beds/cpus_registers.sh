@@ -14,7 +14,7 @@ gives "2 2 ok;" 3 "$job probe ymm signal altstack 2 bind"
 gives "2 0 2 0 ok;" 3 "$job probe ymm 2 signal 0 2 forced"
 gives "refused ok;" 2 "$job probe small 3"
 gives "refused ok;" 2 "$job probe 4"
-says "mosrun --portable"
+says "--portable can use them"
 gives "4 4 3 0 ok;" 2 "mosrun --portable -L probe signal 4 bind altstack 3 0"
 gives "2 2 3 0 0 ok;" 4 "$job probe signal 2 bind altstack 3 0 bind"
 # This machine may have XSAVEC, and another layout.
