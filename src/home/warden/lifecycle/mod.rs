@@ -114,11 +114,14 @@ impl Warden {
         let mut dead = pids.clone();
         dead.retain(|pid| !self.tree.is_alive(*pid));
         // If a process exits during its checkpoint or its recovery, the mover reports the outcome.
-        for pid in Vec::from_iter(dead.extract_if(.., |pid| {
-            self.movers.of(*pid).any(Mover::is_working_locally) || self.is_being_recovered(*pid)
-        })) {
-            self.tree.mark_active(pid);
-        }
+        dead.retain(|&pid| {
+            let awaits_mover =
+                self.movers.of(pid).any(Mover::is_working_locally) || self.is_being_recovered(pid);
+            if awaits_mover {
+                self.tree.mark_active(pid);
+            }
+            !awaits_mover
+        });
         let mut unvisited = VecDeque::from(pids);
         for orphan in self.tree.adopt_orphans() {
             self.reset_state(orphan);

@@ -96,6 +96,10 @@ impl Recoveries {
         self.pending.contains_key(&pid)
     }
 
+    pub(crate) fn pending_pids(&self) -> impl Iterator<Item = Pid> {
+        self.pending.keys().copied()
+    }
+
     pub fn is_paused(&self, pid: Pid, now: Instant) -> bool {
         self.pending
             .get(&pid)

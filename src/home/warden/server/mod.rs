@@ -365,7 +365,7 @@ impl Warden {
             self.collect_exits();
             let is_incomplete = self.cpu_times.awaits_final_reports(&exiting)
                 || self.movers.holds(self.tree.job().root)
-                || (self.tree.pids().into_iter()).any(|pid| self.is_being_recovered(pid));
+                || (self.recoveries.pending_pids()).any(|pid| self.is_being_recovered(pid));
             let mut sources = self.sources();
             sources.retain(|it| {
                 matches!(
