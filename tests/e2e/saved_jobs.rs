@@ -8,7 +8,11 @@ const STEPS: &str = r#"
 cat >steps.sh <<'END'
 for n in 1 2 3; do until [ -e step$n ]; do sleep 0.05; done; echo $n; done
 END
-is_stopped() { mover=$(pgrep -r T -P $(pgrep -n -f "^mos-warden .*pid:$p,") -x mos-mover); }
+# If a restart has needed a PID namespace, the warden is in it, and knows the job by another pid.
+wardens() {
+    pgrep "$@" -f "^mos-warden .*pid:$p," || pgrep "$@" --ns $(pgrep -o -P $p) --nslist pid -f "^mos-warden "
+}
+is_stopped() { mover=$(pgrep -r T -P $(wardens -n) -x mos-mover); }
 has() { grep -q -e "$1" $2 || fail "no '$1' in $2: $(cat $2)"; }
 "#;
 
@@ -39,10 +43,6 @@ fn the_newest_complete_checkpoint_is_continued() {
 }
 
 const REPLACE_WARDEN: &str = r#"
-    # If a restart has needed a PID namespace, the warden is in it, and knows the job by another pid.
-    wardens() {
-        pgrep "$@" -f "^mos-warden .*pid:$p," || pgrep "$@" --ns $(pgrep -o -P $p) --nslist pid -f "^mos-warden "
-    }
     replace_warden() {
         old=$(wardens -n); kill -9 $old
         is_replaced() { [ $(wardens | wc -l) = 2 ] && ! kill -0 $old && known $p; }
@@ -200,7 +200,7 @@ END
             save $p & saver=$!
             until_ok is_stopped; rm resume; mosmigrate $p checkpoint; known $p
             kill -CONT $mover; wait $saver || fail "$(cat said)"
-            until_ok pgrep -P $(pgrep -n -f "^mos-warden .*pid:$p,") -x mos-mover
+            until_ok pgrep -P $(wardens -n) -x mos-mover
             mosmigrate $(cat pid) continue; known $p; touch resume
             until_ok is_stopped; kill -CONT $mover; until_ok test -e keep.2
             touch go; until_ok test -e thawed; wait $p
