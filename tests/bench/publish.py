@@ -14,6 +14,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections import defaultdict
 from pathlib import Path
 
 import optimizations
@@ -51,8 +52,16 @@ def measure_crowd(mos, *_):
     return figures
 
 
+# The outputs of each optimization's workload in the rounds so far.
+OUTPUTS = defaultdict(set)
+
+
+def measure_optimization(mos, name, direction):
+    return optimizations.measure_round(mos, name, direction, OUTPUTS[name])
+
+
 METHODS = {
-    "optimization": optimizations.measure_round,
+    "optimization": measure_optimization,
     "operation": measure_operation,
     "crowd": measure_crowd,
 }
