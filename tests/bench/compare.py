@@ -138,8 +138,10 @@ def run_rounds(trials, deadline):
     """Takes the programs in turn, so that a slow period of the machine affects one round of each."""
 
     def is_due(trial):
-        ends = time.monotonic() + trial.round_seconds
-        return trial.needs_round() and (not trial.comparison.new or ends < deadline)
+        has_time = time.monotonic() + trial.round_seconds < deadline
+        return trial.needs_round() and (
+            has_time or not trial.comparison.may_end_early()
+        )
 
     while any(map(is_due, trials)):
         for trial in filter(is_due, trials):
@@ -162,7 +164,12 @@ def parse_arguments():
     add(
         "--rounds", type=int, default=MAX_ROUNDS, help="at most this many (%(default)s)"
     )
-    add("--minutes", type=float, default=12, help="stop the rounds then (%(default)s)")
+    add(
+        "--minutes",
+        type=float,
+        default=12,
+        help="after this time, repeat only what a verdict needs (%(default)s)",
+    )
     add(
         "--release",
         help=f"apply the lines of {EXCEPTIONS.name} for this previous release",

@@ -122,6 +122,12 @@ class Comparison:
         factor = CERTAIN * self.limit(name)
         return self.share_above(name, factor, floors=2 * CERTAIN) == 1
 
+    def may_end_early(self):
+        """Few rounds can fail a figure by chance, so a failure never ends the rounds for lack of time."""
+        return len(self.new) >= MIN_ROUNDS and all(
+            self.verdict(it) is not Verdict.WORSE for it in FIGURES
+        )
+
     def needs_round(self, max_rounds=MAX_ROUNDS):
         rounds = len(self.new)
         if rounds >= max_rounds or rounds < MIN_ROUNDS:

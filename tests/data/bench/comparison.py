@@ -142,10 +142,19 @@ class Runner(unittest.TestCase):
         self.assertEqual((has_failed, order), (False, "native old new new old old new"))
         self.assertEqual(self.run_main({}, "--rounds", "1")[2], "native old new")
 
-    def test_no_round_ends_after_the_time_limit(self):
-        has_failed, output, order = self.run_main({"points": 1300})
-        self.assertEqual((has_failed, len(order.split())), (True, 11))
+    def test_the_time_limit_ends_the_further_rounds_of_a_passing_program(self):
+        has_failed, output, order = self.run_main({"points": 1190})
+        self.assertEqual((has_failed, len(order.split())), (False, 11))
         self.assertIn("No time was left for further rounds of: pool", output)
+
+    def test_every_program_gets_three_rounds_after_the_time_limit(self):
+        has_failed, _, order = self.run_main({}, "--minutes", "1")
+        self.assertEqual((has_failed, len(order.split())), (False, 7))
+
+    def test_a_failing_program_gets_all_rounds_after_the_time_limit(self):
+        has_failed, output, order = self.run_main({"points": 1300}, "--minutes", "1")
+        self.assertEqual((has_failed, len(order.split())), (True, 19))
+        self.assertNotIn("No time was left", output)
 
     def test_each_failure_is_named(self):
         for new, text in [
