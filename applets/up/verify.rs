@@ -43,6 +43,11 @@ pub fn wait_until(condition: &mut dyn FnMut() -> io::Result<bool>) -> io::Result
     Ok(true)
 }
 
+fn is_up(client: &mut Client, node: Ipv4Addr) -> io::Result<bool> {
+    let nodes = cluster::status(client)?.nodes;
+    Ok(nodes.iter().any(|it| it.address == node && it.alive))
+}
+
 /// Fails unless the node of `paths` can connect to `node` and receives its load reports.
 pub fn reach(paths: &Paths, node: Ipv4Addr) -> io::Result<()> {
     let mut client = client(paths)?;
@@ -52,11 +57,7 @@ pub fn reach(paths: &Paths, node: Ipv4Addr) -> io::Result<()> {
         read_report(&mut stream)
     });
     report?;
-    let heard = wait_until(&mut || {
-        let nodes = cluster::status(&mut client)?.nodes;
-        Ok(nodes.iter().any(|it| it.address == node && it.alive))
-    })?;
-    heard
+    wait_until(&mut || is_up(&mut client, node))?
         .then_some(())
         .ok_or_else(|| io::Error::other(format!("no load reports arrive from {node}")))
 }
@@ -148,18 +149,30 @@ pub fn migration(paths: &Paths, node: Ipv4Addr) -> io::Result<()> {
 fn round_trip(paths: &Paths, node: Ipv4Addr, cat: &mut Child) -> io::Result<()> {
     let (mut client, pid) = (client(paths)?, cat.id() as i32);
     echo(cat)?;
-    for to in [Target::Node(node), Target::Home] {
-        match client.ask(&ToMosd::Move {
-            pid,
-            to,
-            wait: true,
-        })? {
-            FromMosd::Result(Outcome::Stayed(why)) => return Err(io::Error::other(why)),
-            FromMosd::Result(_) => echo(cat)?,
-            _ => return Err(cluster::unexpected()),
-        }
+    migrate_to_node(&mut client, pid, node)?;
+    echo(cat)?;
+    migrate(&mut client, pid, Target::Home)?;
+    echo(cat)
+}
+
+/// A host that has just been reconnected tells mosd that the other hosts are down, until their
+/// next load reports arrive. A migration that fails in that time says nothing about `node`.
+fn migrate_to_node(client: &mut Client, pid: i32, node: Ipv4Addr) -> io::Result<()> {
+    let result = migrate(client, pid, Target::Node(node));
+    let was_down = result.is_err() && matches!(is_up(client, node), Ok(false));
+    if was_down && wait_until(&mut || is_up(client, node))? {
+        return migrate(client, pid, Target::Node(node));
     }
-    Ok(())
+    result
+}
+
+fn migrate(client: &mut Client, pid: i32, to: Target) -> io::Result<()> {
+    let wait = true;
+    match client.ask(&ToMosd::Move { pid, to, wait })? {
+        FromMosd::Result(Outcome::Stayed(why)) => Err(io::Error::other(why)),
+        FromMosd::Result(_) => Ok(()),
+        _ => Err(cluster::unexpected()),
+    }
 }
 
 fn echo(cat: &mut Child) -> io::Result<()> {
@@ -174,5 +187,71 @@ fn echo(cat: &mut Child) -> io::Result<()> {
         false => Err(io::Error::other(
             "the test process, \"mosrun cat\", does not respond",
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixStream;
+
+    use super::*;
+    use crate::wire::control::NodeInfo;
+    use crate::wire::refusal::Refusal;
+
+    const NODE: Ipv4Addr = Ipv4Addr::new(127, 0, 64, 4);
+
+    fn status(alive: bool) -> FromMosd {
+        let node = NodeInfo {
+            address: NODE,
+            name: NODE,
+            number: None,
+            alive,
+            load: None,
+            trouble: None,
+        };
+        FromMosd::Status {
+            me: node.clone(),
+            nodes: vec![node],
+            port: 0,
+            version: String::new(),
+        }
+    }
+
+    fn refusal(why: &str) -> FromMosd {
+        FromMosd::Result(Outcome::Stayed(Refusal::lasting(why)))
+    }
+
+    /// The outcome of a migration while mosd gives these answers.
+    fn migrate_with(answers: &[FromMosd]) -> Result<(), String> {
+        let (ours, mut mosd) = UnixStream::pair().unwrap();
+        for answer in answers {
+            write_frame(&mut mosd, answer).unwrap();
+        }
+        mosd.shutdown(std::net::Shutdown::Write).unwrap();
+        let mut client = Client::from_stream(ours, Paths::under("/nonexistent"));
+        migrate_to_node(&mut client, 1, NODE).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_migration_is_repeated_after_its_node_was_briefly_down() {
+        let answers = [
+            refusal("no response"),
+            status(false),
+            status(false),
+            status(true),
+            FromMosd::Result(Outcome::Done),
+        ];
+        assert_eq!(migrate_with(&answers), Ok(()));
+    }
+
+    #[test]
+    fn a_migration_to_a_node_that_is_up_fails_at_once() {
+        let answers = [
+            refusal("no ptrace"),
+            status(true),
+            status(true),
+            FromMosd::Result(Outcome::Done),
+        ];
+        assert_eq!(migrate_with(&answers), Err("no ptrace".into()));
     }
 }

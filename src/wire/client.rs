@@ -76,7 +76,7 @@ impl Client {
     }
 
     /// Uses a stream that is connected to the mosd of `paths` already.
-    fn from_stream(stream: UnixStream, paths: Paths) -> Client {
+    pub(crate) fn from_stream(stream: UnixStream, paths: Paths) -> Client {
         Client {
             paths,
             stream,
