@@ -40,6 +40,11 @@ fn a_program_may_handle_the_loss_of_its_child() {
 }
 
 #[test]
+fn the_workers_of_a_lost_executor_end() {
+    run("owners", "2", &[("MOS_NETWORK_TIMEOUT", "9")]);
+}
+
+#[test]
 fn a_stuck_job_ends_and_one_that_waits_for_input_does_not() {
     run("stuck", "3", &[("MOS_NETWORK_TIMEOUT", "9")]);
 }
