@@ -190,6 +190,15 @@ def with_traits(values):
 
 def add_sequence_traits(c):
     c.other_library = c.library if c.other in ("same", "itself") else c.other
+    # An error in the first pool of a sweep leaves the second one running.
+    c.leaves_others = (
+        c.series == "sweep"
+        and c.others in ("between", "after")
+        and c.other != "itself"
+        and c.other_library in ("pool", "executor")
+        and c.held in ("pipe", "flock")
+        and not c.releases_early
+    )
     c.uses_loky = c.is_loky or c.other == "reusable"
     c.may_replace = c.uses_loky or c.option == "retry-tasks"
     c.changes_directory = c.change in ("directory", "removed")
