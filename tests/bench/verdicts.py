@@ -123,9 +123,9 @@ class Comparison:
         return self.share_above(name, factor, floors=2 * CERTAIN) == 1
 
     def may_end_early(self):
-        """Few rounds can fail a figure by chance, so a failure never ends the rounds for lack of time."""
+        """In few rounds, chance can make a figure worse, or hide that it is."""
         return len(self.new) >= MIN_ROUNDS and all(
-            self.verdict(it) is not Verdict.WORSE for it in FIGURES
+            self.verdict(it) in (Verdict.PASSED, Verdict.EXCEPTED) for it in FIGURES
         )
 
     def needs_round(self, max_rounds=MAX_ROUNDS):

@@ -54,6 +54,7 @@ class Verdicts(unittest.TestCase):
         comparison.previous = [USUAL | {"sent": it} for it in (10, 10, 30)]
         comparison.new = [USUAL | {"sent": it} for it in (29, 31, 31)]
         self.assertEqual(comparison.verdict("sent"), Verdict.NOISY)
+        self.assertFalse(comparison.may_end_early())
 
     def test_tiny_values_have_a_floor(self):
         self.assertEqual(judge("points", [0], [9]), (Verdict.PASSED, 3))
