@@ -160,7 +160,7 @@ fn round_trip(paths: &Paths, node: Ipv4Addr, cat: &mut Child) -> io::Result<()> 
 fn migrate_to_node(client: &mut Client, pid: i32, node: Ipv4Addr) -> io::Result<()> {
     let result = migrate(client, pid, Target::Node(node));
     let was_down = result.is_err() && matches!(is_up(client, node), Ok(false));
-    if was_down && wait_until(&mut || is_up(client, node))? {
+    if was_down && wait_until(&mut || is_up(client, node)).unwrap_or(false) {
         return migrate(client, pid, Target::Node(node));
     }
     result
