@@ -67,6 +67,41 @@ def enter_pool(count: "int | None") -> None:
         threads.enter_pool(count)
 
 
+def end_with_executor(tasks: "Any", results: "Any") -> None:
+    """Call in an executor's worker, which would wait forever if the executor's process were lost.
+
+    Like a worker of Pool, it closes its copies of that process's pipe ends. Without that process, it
+    finishes the queued tasks, and then exits as after a shutdown.
+    """
+    get, put = tasks.get, results.put
+
+    def get_or_end(*args: object, **kwargs: object) -> object:
+        # By now, its host knows that closing these is not an effect.
+        tasks._writer.close()
+        results._reader.close()
+        try:
+            return get(*args, **kwargs)
+        except (EOFError, OSError):
+            if not has_no_peer(tasks._reader):
+                raise
+            return None
+
+    def put_or_discard(item: object) -> None:
+        try:
+            put(item)
+        except BrokenPipeError:
+            if not has_no_peer(results._writer):
+                raise
+
+    tasks.get, results.put = get_or_end, put_or_discard
+
+
+def has_no_peer(pipe_end: "Any") -> bool:
+    poll = hook.standard("select").poll()
+    poll.register(pipe_end, 0)
+    return bool(poll.poll(0))
+
+
 def patch_process(cls: "Any") -> None:
     start, bootstrap = cls.start, cls._bootstrap
 
@@ -94,6 +129,8 @@ def patch_process(cls: "Any") -> None:
         # The warden ignores a worker's second announcement.
         hook.announce(hook.FORKED if role == hook.SPAWNED else role or hook.CHILD)
         enter_pool(vars(self).get("_mos_workers"))
+        if task_queue(self) and self._target.__module__ == "concurrent.futures.process":
+            end_with_executor(*self._args[:2])
         try:
             if vars(self).get("_mos_channel"):
                 self._target = __import__("_mos_tasks").runner(self)

@@ -141,10 +141,9 @@ class Supervisor:
                 if template:
                     self.inheritors.setdefault(template, set()).add(worker)
                 self.broker.add(worker)
-        if not worker:
-            # Any request tells the warden whose worker it is. After REVOKE, a loss suggests --retry-tasks.
-            request = warden.REVOKE if hook.repeats_tasks else warden.ASK
-            warden.about_worker(process.pid, request)
+        if hook.repeats_tasks and not worker:
+            # If it is lost, the warden then suggests --retry-tasks.
+            warden.about_worker(process.pid, warden.REVOKE)
 
     def give_state(
         self, process: Any, lost: Worker | None, is_first: bool

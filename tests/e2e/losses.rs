@@ -41,7 +41,7 @@ fn a_program_may_handle_the_loss_of_its_child() {
 
 #[test]
 fn the_workers_of_a_lost_executor_end() {
-    run("owners", "2", &[("MOS_NETWORK_TIMEOUT", "9")]);
+    run("owners", "3", &[]);
 }
 
 #[test]

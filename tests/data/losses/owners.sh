@@ -1,14 +1,14 @@
+node_dies() { kill -9 $(pgrep -f "^mos-host" -P $(cat $MOS_PLAYGROUND/node-2/etc/mosix/var/mosd.pid)); }
+
 # "output" ends only once the workers, the fork server and the resource tracker have exited.
 mkfifo input output
-for method in fork spawn forkserver; do
-    case=$method; rm -rf waiting ended result
+for case in "fork 0 3" "spawn 3 0" "forkserver 0" "fork 2 0" "forkserver 2 3"; do
+    rm -rf waiting ended result turn-*
     { cat output; touch ended; } &
-    mosrun -b $python $data/owner.py $method >output 2>said & p=$!
-    exec 3>input
+    mosrun --workers --no-survive -L -h $python $data/owner.py $case >output 2>said & p=$!
     lose; ends 3
-    until_ok grep "may be waiting for a lost process" said
-    echo whole >&3; exec 3>&-
+    echo whole >input
     until_ok test -e ended
     [ "$(cat result)" = whole ] || fail "$case: the task was cut short: $(cat said)"
-    [ $(grep -c "stuck after the loss" said) = 1 ] || fail "$case: $(cat said)"
+    ! grep Traceback said || fail "$case: $(cat said)"
 done

@@ -99,8 +99,6 @@ impl Warden {
             .aftermath
             .on_loss(&self.tree, pid)
             .filter(|_| !is_replaced);
-        self.aftermath
-            .follow_workers(pid, &self.pools.owners.workers_of(pid));
         self.interrupt_traced_waits(pid);
         self.trap_watched();
         for build in Aftermath::builds_read_by(&self.tree, pid) {

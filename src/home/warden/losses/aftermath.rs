@@ -13,7 +13,7 @@ use super::programs::{is_build_tool, is_shell};
 use super::recipes;
 use super::stall::{Stall, State, Usage, Verdict};
 use super::unfinished::Unfinished;
-use super::waits::{PoolQueues, Waits};
+use super::waits::Waits;
 use super::watch::{Failure, Harm, Watch};
 use crate::home::mover::recovery::Protection;
 use crate::home::warden::tree::{Process, Tree, children_of, lineage, next_scan};
@@ -28,14 +28,6 @@ const TRAP_PERIOD: Duration = Duration::from_millis(10);
 /// How long killed recipes get to complete their last write.
 const DEATH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A command that may come to wait for a lost process.
-struct Followed {
-    command: Command,
-    stall: Stall,
-    /// Set if its leaders are the workers of a lost process's pools.
-    queues: Option<PoolQueues>,
-}
-
 pub(crate) struct Aftermath {
     /// The pipes and sockets that the job was started with.
     inherited: Vec<String>,
@@ -44,7 +36,7 @@ pub(crate) struct Aftermath {
     unfinished: Unfinished,
     paused: Paused,
     cleanup: Cleanup,
-    stalls: Vec<Followed>,
+    stalls: Vec<(Command, Stall)>,
     check_at: Instant,
     trap_at: Instant,
     /// As a deadline, it is due at once.
@@ -99,9 +91,9 @@ impl Aftermath {
             }
         }
         self.pause_recipes(tree, &lineage);
-        self.follow(Command::of(tree, pid), None);
+        self.follow(Command::of(tree, pid));
         // Its children leave the command, but can keep its pipes open.
-        self.follow(Command::led_by(&Vec::from_iter(children_of(pid))), None);
+        self.follow(Command::led_by(&Vec::from_iter(children_of(pid))));
         own.into_iter().next()
     }
 
@@ -237,22 +229,10 @@ impl Aftermath {
         lineage.iter().filter_map(failure).collect()
     }
 
-    /// `owner` has been lost, and still has its fds. The workers of an executor would wait for it forever.
-    pub(crate) fn follow_workers(&mut self, owner: Pid, workers: &[Pid]) {
-        if !workers.is_empty() {
-            let queues = PoolQueues::of(owner, &self.inherited);
-            self.follow(Command::led_by(workers), Some(queues));
-        }
-    }
-
-    fn follow(&mut self, command: Command, queues: Option<PoolQueues>) {
+    fn follow(&mut self, command: Command) {
+        self.stalls.retain(|it| it.0 != command);
         self.stalls
-            .retain(|it| it.command != command || it.queues.is_some() != queues.is_some());
-        self.stalls.push(Followed {
-            command,
-            stall: Stall::new(scaled(PERIOD), Instant::now()),
-            queues,
-        });
+            .push((command, Stall::new(scaled(PERIOD), Instant::now())));
     }
 
     /// The pidfds of the watched processes.
@@ -324,7 +304,7 @@ impl Aftermath {
         self.cleanup.kill(command, &members, is_watched);
         self.watches
             .retain(|it| !it.failure.command.is_among(&members));
-        self.stalls.retain(|it| it.command != *command);
+        self.stalls.retain(|it| it.0 != *command);
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
@@ -342,8 +322,7 @@ impl Aftermath {
         tree: &Tree,
         remote_ns: impl Fn(Pid) -> u64,
     ) -> Vec<(Command, Verdict)> {
-        let now = Instant::now();
-        let mut verdicts: Vec<(Command, Verdict)> = Vec::new();
+        let (now, mut verdicts) = (Instant::now(), Vec::new());
         if now < self.check_at {
             return verdicts;
         }
@@ -353,28 +332,18 @@ impl Aftermath {
             bytes: procfs::transfers(pid.0).map_or(0, |(_, bytes)| bytes),
         };
         self.watches.iter_mut().for_each(Watch::check_pipe);
-        self.stalls.retain_mut(|followed| {
-            let Followed {
-                command,
-                stall,
-                queues,
-            } = followed;
+        self.stalls.retain_mut(|(command, stall)| {
             let pids = command.members();
             if stall.on_usage(pids.iter().map(usage).collect(), now) {
-                let waits = match queues {
-                    Some(queues) => Waits::of_workers(command.leaders(), &pids, queues),
-                    None => Waits::of(&pids, &self.inherited),
-                };
+                let waits = Waits::of(&pids, &self.inherited);
                 let state = waits.as_ref().map_or(State::MayContinue, Waits::state);
                 log::trace!("idle after a loss: {state:?}");
                 let confirm = || waits.is_some_and(|it| it.is_deadlock(tree.job().filters));
-                if let Some(verdict) = stall.judge(state, now, confirm) {
-                    // The workers of a lost process are also among its descendants.
-                    let mut same = verdicts.iter().filter(|(_, earlier)| *earlier == verdict);
-                    if !same.any(|(earlier, _)| earlier.includes(&pids)) {
-                        verdicts.push((command.clone(), verdict));
-                    }
-                }
+                verdicts.extend(
+                    stall
+                        .judge(state, now, confirm)
+                        .map(|it| (command.clone(), it)),
+                );
             }
             !pids.is_empty()
         });

@@ -121,11 +121,6 @@ impl Command {
         self.leaders.iter().all(|it| pids.contains(&it.0))
     }
 
-    pub(super) fn includes(&self, pids: &[Pid]) -> bool {
-        let members = HashSet::<Pid>::from_iter(self.members());
-        pids.iter().all(|it| members.contains(it))
-    }
-
     /// Its running processes, parents first.
     pub(crate) fn members(&self) -> Vec<Pid> {
         let leaders = self.leaders.iter().filter(|(pid, start_time)| {

@@ -3,9 +3,6 @@
 //! Every thread must wait, without a timeout, for a child, or for a futex, pipe or socket that only
 //! the command can reach. No process may have a timer, or a handler for a signal that others may
 //! send. Whatever cannot be examined counts as a way to continue.
-//!
-//! The workers of a lost process's pools need less, since they can deliver no result: the main thread of
-//! each must wait for a pipe or futex of that process, which only they and their descendants still have.
 
 use std::collections::HashSet;
 
@@ -71,28 +68,10 @@ impl Endpoints {
     }
 }
 
-/// The pipes and the shared memory of a lost process, which include the queues of its pools.
-pub(super) struct PoolQueues {
-    endpoints: Endpoints,
-    memory: HashSet<MappedId>,
-}
-
-impl PoolQueues {
-    pub(super) fn of(owner: Pid, inherited: &[String]) -> PoolQueues {
-        let maps = procfs::maps(owner.0).unwrap_or_default().into_iter();
-        PoolQueues {
-            endpoints: Endpoints::of(&[owner], inherited),
-            memory: HashSet::from_iter(maps.filter(|it| it.shared).map(|it| (it.dev, it.inode))),
-        }
-    }
-}
-
 /// What the threads of a command wait for.
 #[derive(Default)]
 pub(super) struct Waits {
     pids: Vec<Pid>,
-    /// Those that an alarm would let continue.
-    interruptible: Vec<Pid>,
     remote: Vec<Pid>,
     /// How often each thread has been scheduled.
     threads: Vec<(Pid, u64)>,
@@ -109,7 +88,6 @@ impl Waits {
         for &pid in pids {
             let channels = channels(pid)?;
             waits.pids.push(pid);
-            waits.interruptible.push(pid);
             if !channels.is_empty() {
                 waits.remote.push(pid);
             } else if may_get_signal(pid)? {
@@ -121,45 +99,6 @@ impl Waits {
             }
         }
         Some(waits)
-    }
-
-    /// Returns `None` if one of `workers` may be in a task. `members` are those that still run, and their descendants.
-    pub(super) fn of_workers(
-        workers: impl Iterator<Item = Pid>,
-        members: &[Pid],
-        queues: &PoolQueues,
-    ) -> Option<Waits> {
-        let mut waits = Waits {
-            pids: members.to_vec(),
-            ..Waits::default()
-        };
-        for pid in workers.filter(|it| members.contains(it)) {
-            match channels(pid)?.is_empty() {
-                true => waits.add_queue(pid, queues)?,
-                false => waits.remote.push(pid),
-            }
-        }
-        Some(waits)
-    }
-
-    fn add_queue(&mut self, worker: Pid, queues: &PoolQueues) -> Option<()> {
-        match blocked::on(worker.0, worker.0)? {
-            // The hook waits for a queue's lock with a timeout, in order to notice a migration.
-            (Object::SharedFutex(address), _) => {
-                let map = mapping_at(worker, address)?;
-                self.memory
-                    .insert(*queues.memory.get(&(map.dev, map.inode))?);
-            }
-            (Object::Fds(fds), false) if !fds.is_empty() => {
-                self.threads.push((worker, procfs::turns(worker.0).ok()?));
-                for fd in fds {
-                    self.endpoints
-                        .extend(queues.endpoints.internal(worker, fd)?);
-                }
-            }
-            _ => return None,
-        }
-        Some(())
     }
 
     fn add(&mut self, pid: Pid, tid: i32, channels: &[i32], endpoints: &Endpoints) -> Option<()> {
@@ -181,8 +120,9 @@ impl Waits {
     }
 
     /// Returns `None` if another program could open the futex's memory by its name.
-    fn add_futex(&mut self, pid: Pid, address: u64) -> Option<()> {
-        let map = mapping_at(pid, address)?;
+    fn add_futex(&mut self, Pid(pid): Pid, address: u64) -> Option<()> {
+        let mut maps = procfs::maps(pid).ok()?.into_iter();
+        let map = maps.find(|it| (it.start..it.end).contains(&address))?;
         if !map.shared || !self.memory.insert((map.dev, map.inode)) {
             return Some(());
         }
@@ -217,15 +157,10 @@ impl Waits {
             && sharers::with_mapping(|it| self.memory.contains(&it.id)).is_ok_and(is_inside)
             && self.threads.iter().all(has_not_run)
             && self
-                .interruptible
+                .pids
                 .iter()
                 .all(|it| has_alarm(*it, filters) == Some(false))
     }
-}
-
-fn mapping_at(Pid(pid): Pid, address: u64) -> Option<procfs::Mapping> {
-    let mut maps = procfs::maps(pid).ok()?.into_iter();
-    maps.find(|it| (it.start..it.end).contains(&address))
 }
 
 /// Whether the process is stopped, has a POSIX timer, or is prepared for a signal from outside.

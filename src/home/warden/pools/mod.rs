@@ -2,14 +2,12 @@
 
 mod admission;
 mod creations;
-mod owners;
 mod workers;
 
 use std::time::{Duration, Instant};
 
 use self::admission::{Admission, Request, Usage};
 use self::creations::Creations;
-use self::owners::Owners;
 use self::workers::Workers;
 use crate::home::mover::roles::TaskRole as Role;
 use crate::home::warden::tree::children_of;
@@ -22,21 +20,11 @@ use crate::wire::warden::WorkerOp;
 pub(super) struct Pools {
     admission: Admission,
     pub(super) workers: Workers,
-    pub(super) owners: Owners,
     pub(super) creations: Creations,
 }
 
 impl Pools {
-    pub(super) fn on_worker_request(
-        &mut self,
-        caller: Pid,
-        op: WorkerOp,
-        worker: Pid,
-        count: u64,
-    ) -> Response {
-        if caller != worker {
-            self.owners.add(caller, worker);
-        }
+    pub(super) fn on_worker_request(&mut self, op: WorkerOp, worker: Pid, count: u64) -> Response {
         match op {
             WorkerOp::Exempt => self.workers.set_role(worker, Role::Exempt),
             // Only the hooks of earlier releases send `New`.

@@ -78,7 +78,7 @@ pub(crate) struct Workers {
     prune_at: usize,
 }
 
-pub(super) fn start_time(pid: Pid) -> Option<u64> {
+fn start_time(pid: Pid) -> Option<u64> {
     procfs::stat(pid.0).ok().map(|it| it.start_time)
 }
 

@@ -219,7 +219,7 @@ impl Warden {
                 (self.pools).admit(pid, percent, stalled, |it| self.cpu_times.remote_ns(it))
             }
             Some(Request::Worker(op, worker, count)) => {
-                let response = self.pools.on_worker_request(pid, op, worker, count);
+                let response = self.pools.on_worker_request(op, worker, count);
                 self.summarize(|it| it.repeated_tasks += u64::from(op == WorkerOp::Repeated));
                 match op == WorkerOp::Repeated && self.losses.notices.is_combined(worker) {
                     true => Response::Error(libc::EALREADY),
