@@ -188,6 +188,28 @@ fn a_wait_keeps_its_signal_mask_through_a_recovery() {
     );
 }
 
+/// A recovery delivers all signals since the last point at once, so that point must follow the wait.
+#[test]
+fn a_wait_that_a_signal_has_ended_during_a_migration_is_not_repeated() {
+    let text = r#"
+        cat >wait.pl <<'END'
+use POSIX;
+sigaction $_, POSIX::SigAction->new(sub { $caught .= "$_[0] " }) for SIGUSR1, SIGUSR2;
+sigsuspend(POSIX::SigSet->new(SIGUSR1));
+1 until -e "stop";
+print $caught;
+END
+        has_caught_all() { grep '^ShdPnd:.0*$' /proc/$p/status; }
+        mosrun --survive -l perl wait.pl >out & p=$!
+        until_ok grep '^130 ' /proc/$p/syscall; move $p 2; until_ok stopped_host
+        kill -USR1 $p; kill -USR2 $p; kill -CONT $(stopped_host)
+        until_ok has_caught_all; node_dies; until_ok at_node $p 3
+        touch stop; until_ok test -s out; wait $p
+        [ "$(cat out)" = "USR2 USR1 " ] || fail "$(cat out)"
+        "#;
+    with_fault("node-2/target.running:stop,recovery.omissible", text);
+}
+
 const FORKS: &str = r#"
 gcc -pthread -o forks $data/forks.c || fail gcc
 start() { rm -rf effects exec interfere* stop; mosrun "$@" >out 2>errors & p=$!; }
