@@ -11,17 +11,18 @@ const INSTRUCTIONS: &str = r#"
     groups="integer locked addressing strings x87 sse"
     grep -qw avx2 /proc/cpuinfo && groups+=" avx"
     grep -qw avx512vl /proc/cpuinfo && groups+=" avx512"
-    for group in $groups; do passes -2 $bin/instructions $group $seed 12; done
+    for group in $groups; do passes -2 $bin/instructions $group $seed $rounds; done
     for group in unsupported unusual; do passes -2 $bin/instructions $group $seed 4; done"#;
 
 #[test]
 fn instructions_match_the_cpu() {
-    script(&format!("{INSTRUCTIONS}; forwarded 8"));
+    script(&format!("rounds=12{INSTRUCTIONS}; forwarded 8"));
 }
 
+/// Each round's `mmap` sends the program home, so it must last until it is shaken again.
 #[test]
 fn instructions_match_the_cpu_under_shake() {
-    Setup::shaken(50).run(&format!("{INSTRUCTIONS}; forwarded 1"));
+    Setup::shaken(50).run(&format!("rounds=600{INSTRUCTIONS}; forwarded 3"));
 }
 
 #[test]
