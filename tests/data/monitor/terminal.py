@@ -10,11 +10,13 @@ import sys
 import termios
 import time
 from fcntl import ioctl
+from pathlib import Path
 from struct import pack
 
 FIRST = r"mosrun: \d+ CPUs: \d+ on .* \(home\), \d+ on .*\r\n"
 ADVICE = r"mosrun: most CPUs were idle for \d+ s: the job mostly waited.*\r\n"
 LAST = r"mosrun: [\d.]+ s, [\d.]+ of \d+ CPUs busy, "
+LOG_FILTER = "mos::home::warden::summary::terminal=debug"
 
 
 class Job:
@@ -22,6 +24,7 @@ class Job:
         self.master, slave = pty.openpty()
         ioctl(slave, termios.TIOCSWINSZ, pack("4H", 24, 100, 0, 0))
         command, environment = ["mosrun", *words], {**os.environ, "TERM": term}
+        environment.update(MOS_LOG=LOG_FILTER, MOS_LOG_FILE=os.path.abspath("log"))
         self.process = subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=slave, stderr=slave, env=environment
         )
@@ -38,6 +41,13 @@ class Job:
         except OSError:
             return False
         return True
+
+    def wait_for_advice(self):
+        """Returns once mos has advice for this job, which it may hold back."""
+        deadline = time.monotonic() + 120
+        while f"job {self.process.pid} has left" not in Path("log").read_text():
+            assert time.monotonic() < deadline, self.text
+            time.sleep(0.1)
 
     def expect_end(self, pattern):
         self.process.stdin.close()
@@ -77,11 +87,10 @@ def advice():
     loud = Job("--workers", "sh", "-c", "printf 50%%; exec cat")
     while "50%" not in loud.text:
         assert loud.read()
-    # The other job has been idle for longer when this one gets its advice.
-    time.sleep(6)
     silent = Job("--workers", "cat")
     while not re.search(ADVICE, silent.text):
         assert silent.read()
+    loud.wait_for_advice()
     while loud.read(0):
         pass
     assert loud.text.endswith("50%"), repr(loud.text)
@@ -108,10 +117,7 @@ for _ in range(os.cpu_count()):
     loud = Job("--workers", "--report", "out.json", sys.executable, "-c", code)
     while "preparing" not in loud.text:
         assert loud.read()
-    silent = Job("--workers", "cat")
-    while not re.search(ADVICE, silent.text):
-        assert silent.read()
-    silent.expect_end(FIRST + ADVICE + LAST + ".*\r\n")
+    loud.wait_for_advice()
     loud.expect_end("(?s).*" + LAST + ".*")
     with open("out.json") as report:
         obstacle = json.load(report)["summary"]["obstacle"]

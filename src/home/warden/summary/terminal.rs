@@ -117,6 +117,7 @@ impl Summary {
                 .on_sample(&self.facts(self.elapsed()), period)
             {
                 terminal.advise(tree);
+                log::debug!("job {} has left most CPUs idle", self.root);
             }
             self.terminal = Some(terminal);
         }
