@@ -75,10 +75,17 @@ def end_with_executor(tasks: "Any", results: "Any") -> None:
     """
     get, put = tasks.get, results.put
 
-    def get_or_end(*args: object, **kwargs: object) -> object:
-        # By now, its host knows that closing these is not an effect.
+    def close_and_get(*args: object, **kwargs: object) -> object:
+        """By now, the initializer has run, and the host knows that closing these ends is no effect."""
         tasks._writer.close()
-        results._reader.close()
+        signal = hook.standard("_signal")
+        # Otherwise a result would kill the worker before the queued tasks.
+        if signal.getsignal(signal.SIGPIPE) == signal.SIG_IGN:
+            results._reader.close()
+        tasks.get = get_or_end
+        return get_or_end(*args, **kwargs)
+
+    def get_or_end(*args: object, **kwargs: object) -> object:
         try:
             return get(*args, **kwargs)
         except (EOFError, OSError):
@@ -93,7 +100,7 @@ def end_with_executor(tasks: "Any", results: "Any") -> None:
             if not has_no_peer(results._writer):
                 raise
 
-    tasks.get, results.put = get_or_end, put_or_discard
+    tasks.get, results.put = close_and_get, put_or_discard
 
 
 def has_no_peer(pipe_end: "Any") -> bool:

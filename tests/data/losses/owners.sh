@@ -12,3 +12,6 @@ for case in "fork 0 3" "spawn 3 0" "forkserver 0" "fork 2 0" "forkserver 2 3"; d
     [ "$(cat result)" = whole ] || fail "$case: the task was cut short: $(cat said)"
     ! grep Traceback said || fail "$case: $(cat said)"
 done
+
+start --workers --no-survive -L -h $python $data/queued.py; ends 137
+until_ok test -d second
