@@ -243,8 +243,8 @@ impl Current<'_> {
     /// host sets it, steps into the handler, and puts the original mask in the signal frame.
     pub fn interrupt_with_mask(&mut self, call: &Syscall, temporary: u64) -> io::Result<()> {
         let (tid, original) = (self.tid().0, self.thread().mask);
-        // The signal may have arrived before the wait was forwarded, as during a migration.
-        self.was_woken = true;
+        // A recovery that repeated this wait would find the signals that it holds back pending too.
+        self.was_woken |= self.masked_by(call.nr, &call.args) != 0;
         if !self.stop_with(call, Response::Error(EINTR))? {
             return Ok(());
         }
