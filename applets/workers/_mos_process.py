@@ -67,7 +67,7 @@ def enter_pool(count: "int | None") -> None:
         threads.enter_pool(count)
 
 
-def end_with_executor(tasks: "Any", results: "Any") -> None:
+def end_with_executor(tasks: "Any", results: "Any", parent_sentinel: "Any") -> None:
     """Call in an executor's worker, which would wait forever if the executor's process were lost.
 
     Like a worker of Pool, it closes its copies of that process's pipe ends. Without that process, it
@@ -77,11 +77,15 @@ def end_with_executor(tasks: "Any", results: "Any") -> None:
 
     def close_and_get(*args: object, **kwargs: object) -> object:
         """By now, the initializer has run, and the host knows that closing these ends is no effect."""
-        tasks._writer.close()
-        signal = hook.standard("_signal")
+        signal, ends = hook.standard("_signal"), [tasks._writer]
         # Otherwise a result would kill the worker before the queued tasks.
         if signal.getsignal(signal.SIGPIPE) == signal.SIG_IGN:
-            results._reader.close()
+            ends.append(results._reader)
+        for end in ends:
+            try:
+                end.close()
+            except OSError:  # The initializer has closed its fd.
+                pass
         tasks.get = get_or_end
         return get_or_end(*args, **kwargs)
 
@@ -91,7 +95,9 @@ def end_with_executor(tasks: "Any", results: "Any") -> None:
         except (EOFError, OSError):
             if not has_no_peer(tasks._reader):
                 raise
-            return None
+        # A process that has only closed the queue may still have tasks, and must not seem to have finished them.
+        has_no_peer(parent_sentinel, timeout_ms=None)
+        return None
 
     def put_or_discard(item: object) -> None:
         try:
@@ -103,10 +109,17 @@ def end_with_executor(tasks: "Any", results: "Any") -> None:
     tasks.get, results.put = close_and_get, put_or_discard
 
 
-def has_no_peer(pipe_end: "Any") -> bool:
+def has_no_peer(pipe_end: "Any", timeout_ms: "int | None" = 0) -> bool:
     poll = hook.standard("select").poll()
     poll.register(pipe_end, 0)
-    return bool(poll.poll(0))
+    return bool(poll.poll(timeout_ms))
+
+
+def is_executor_worker(process: "Any") -> bool:
+    """False also if its host is not told of the pipe ends, because closing them would then need recovery points."""
+    target = getattr(process, "_target", None)
+    is_declared = bool(task_queue(process)) and hasattr(target, "_mos_declares_ends")
+    return is_declared and target.__module__ == "concurrent.futures.process"
 
 
 def patch_process(cls: "Any") -> None:
@@ -136,8 +149,10 @@ def patch_process(cls: "Any") -> None:
         # The warden ignores a worker's second announcement.
         hook.announce(hook.FORKED if role == hook.SPAWNED else role or hook.CHILD)
         enter_pool(vars(self).get("_mos_workers"))
-        if task_queue(self) and self._target.__module__ == "concurrent.futures.process":
-            end_with_executor(*self._args[:2])
+        # Python 3.7 passes none.
+        sentinel = args[0] if args else kwargs.get("parent_sentinel")
+        if sentinel is not None and is_executor_worker(self):
+            end_with_executor(self._args[0], self._args[1], sentinel)
         try:
             if vars(self).get("_mos_channel"):
                 self._target = __import__("_mos_tasks").runner(self)

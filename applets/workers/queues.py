@@ -370,6 +370,7 @@ def worker(original, module):
                 loop = WorkerLoop(args[0]._reader, getattr(args[1], "_writer", None))
         return original(*args, **kwargs)
 
+    run._mos_declares_ends = True
     return run
 
 

@@ -15,3 +15,5 @@ done
 
 start --workers --no-survive -L -h $python $data/queued.py; ends 137
 until_ok test -d second
+
+start --workers --no-survive -L -h $python $data/unfinished.py; ends 0
