@@ -354,6 +354,9 @@ def undefined(c):
         yield "all threads have the same sys.stdout"
     if c.library == "threads" and c.state == "input":
         yield "a thread may start after the input has been overwritten"
+    is_replaced = c.is_loky or c.option == "retry-tasks"
+    if is_replaced and c.state == "input" and c.failure == "pause":
+        yield "the program must finish, but a replacement lacks what an earlier task has read"
     if c.end == "never" and c.has_queue:
         yield "the listener may stop before the workers have sent their records"
     if c.end == "never" and c.caller == "worker" and not c.is_pool:
