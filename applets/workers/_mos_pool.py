@@ -210,13 +210,20 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
             supervisor.close()
 
     def terminate(self, terminate: Callable[..., None], *args: Any) -> None:
-        supervisor, result_handler = self.supervisor, args[8]
+        supervisor, (task_handler, result_handler) = self.supervisor, args[7:9]
         supervisor.close()
+
+        def join_unless_lost(thread: Any) -> None:
+            """After a loss, the thread may wait for a sentinel, a lock or the rest of a message."""
+            del thread.join
+            thread.join(JOIN_SECONDS)
+            while thread.is_alive():
+                supervisor.check_workers()
+                thread.join(RECHECK_SECONDS)
 
         def join_and_dismiss() -> None:
             """A remote worker that survives SIGTERM may have been too late for its sentinel."""
-            del result_handler.join
-            result_handler.join()
+            join_unless_lost(result_handler)
             while self.tasks._reader.poll():
                 self.tasks._reader.recv_bytes()
             for _ in self.list:
@@ -225,9 +232,11 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
 
         with suppress(WorkerLostError):  # No result is awaited any more.
             if not supervisor.error:
+                task_handler.join = lambda: join_unless_lost(task_handler)
                 result_handler.join = join_and_dismiss
                 terminate(*args)
-        vars(result_handler).pop("join", None)
+        for thread in task_handler, result_handler:
+            vars(thread).pop("join", None)
         supervisor.finish()
         if not supervisor.error:  # The queues are freed with the pool.
             del self.list.adapter, self.supervisor
@@ -250,6 +259,13 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
         if supervisor.error and pool._state == module.CLOSE:
             raise supervisor.error
         return not supervisor.error
+
+
+def await_lock(lock: Any, supervisor: Supervisor) -> None:
+    """Returns once a queue's lock has been free. Raises WorkerLostError if a lost worker may hold it."""
+    while not lock.acquire(True, RECHECK_SECONDS):
+        supervisor.check_workers()
+    lock.release()
 
 
 def fail_jobs(cache: Any, error: WorkerLostError) -> None:
@@ -397,10 +413,10 @@ def install(module: ModuleType) -> None:
 
     def drain_unless_lost(tasks: Any, *args: object) -> None:
         if supervisor := getattr(tasks, "_mos_supervisor", None):
-            while not tasks._rlock.acquire(True, RECHECK_SECONDS):
-                supervisor.check_workers()
-            tasks._rlock.release()
+            await_lock(tasks._rlock, supervisor)
         drain(tasks, *args)
+        if supervisor:  # Pool puts a sentinel among the results next.
+            await_lock(supervisor.pool.results._wlock, supervisor)
 
     @functools.wraps(join)
     def join_unless_lost(self: Any) -> None:

@@ -346,6 +346,8 @@ class Supervisor:
         for process in self.pool.workers():
             if process.exitcode is not None:
                 self.is_replaced(process)
+        if self.error:  # The pool may have reaped all of its workers.
+            raise self.error
 
     def give_up(self, worker: Worker, why: str) -> WorkerLostError:
         warden.tell_user(f"process {worker.pid} is not replaced: {why}")

@@ -45,6 +45,11 @@ fn the_workers_of_a_lost_executor_end() {
 }
 
 #[test]
+fn a_pool_may_notice_a_loss_while_it_is_terminated() {
+    run("terminated", "2", &[]);
+}
+
+#[test]
 fn a_stuck_job_ends_and_one_that_waits_for_input_does_not() {
     run("stuck", "3", &[("MOS_NETWORK_TIMEOUT", "9")]);
 }

@@ -1,0 +1,1 @@
+start --workers --no-survive -L -h $python $data/terminated.py; lose; ends 0; prints terminated
