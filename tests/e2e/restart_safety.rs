@@ -256,3 +256,33 @@ fn mapped_files_in_btrfs_subvolumes_stay_distinct() {
         "#,
     );
 }
+
+/// The warden then asks for the node of a worker that already waits for one.
+#[test]
+fn a_worker_may_announce_itself_just_after_a_restart() {
+    script(
+        r#"
+        needs python3; export XDG_CACHE_HOME=$PWD/cache
+        cat >job.py <<'END'
+import os, sys
+hook = sys.modules["_mos_hook"]
+for number in range(4):
+    if not os.fork():
+        hook.announce(hook.FORKED)
+        os.mkdir(f"started-{number}")
+        while not os.path.exists("go"):
+            hook.announce(hook.FORKED)
+        for _ in range(2000):
+            hook.announce(hook.FORKED)
+        os._exit(0)
+os.mkdir("ready")
+for _ in range(4):
+    os.wait()
+os.mkdir("finished")
+END
+        start --workers $(python) job.py
+        for n in 0 1 2 3; do until_ok test -d started-$n; done
+        chkexit; restart & until_ok test -d finished; wait $! || fail restart
+        "#,
+    );
+}

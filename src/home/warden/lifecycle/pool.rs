@@ -70,17 +70,19 @@ impl Warden {
                 if self.mover_awaits(pid, call) {
                     return Some(RESTART);
                 }
-                if !self.pool_workers.has(pid) {
-                    self.ask_for_worker(pid, self.placement.expects_workers());
-                }
+                self.ask_for_worker(pid, self.placement.expects_workers());
                 return (!self.pool_workers.block(pid, call)).then_some(DONE);
             }
         }
         Some(DONE)
     }
 
-    /// Returns `None` if the worker must stay at home.
+    /// Asks mosd once for each worker. Returns `None` if the worker must stay at home.
     pub(super) fn ask_for_worker(&mut self, pid: Pid, is_lasting: bool) -> Option<()> {
+        // A new entry would replace the one that has its blocked announcement.
+        if self.pool_workers.has(pid) {
+            return Some(());
+        }
         let parent = Pid(procfs::stat(pid.0)
             .ok()
             .filter(|_| self.may_place(pid))?

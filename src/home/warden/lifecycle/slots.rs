@@ -136,7 +136,6 @@ impl Warden {
         self.slots.set_worker(pid);
         match self.placement.sampler() {
             Some(sampler) if is_in_exec => sampler.assume_worker(pid),
-            _ if self.pool_workers.has(pid) => {}
             _ => {
                 self.ask_for_worker(pid, false);
             }
