@@ -48,6 +48,10 @@ class Adapter:
         """Otherwise it starts workers only for tasks."""
         return self.starts_at_once(method)
 
+    def reads_last_results(self) -> bool:
+        """Whether a pool that is ending would wait for the rest of a message."""
+        return False
+
     def on_task_taken(self) -> None:
         """The broker has read a task from the queue, and still holds its lock."""
 

@@ -309,7 +309,9 @@ class Broker:
             enlarge_pipe(stream.fd, len(result))
             stream.send(result)
             while stream.unsent and (
-                self.has_space.poll(RECHECK_SECONDS * 1000) or not supervisor.is_closed
+                self.has_space.poll(RECHECK_SECONDS * 1000)
+                or not supervisor.is_closed
+                or self.pool.reads_last_results()
             ):
                 stream.flush()
         finally:

@@ -164,8 +164,14 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
         notifier, cache = pool._change_notifier, pool._cache
         notifier._mos_submissions = cache.mos_submissions = Submissions(progress, cache)
 
+        # Whether the result handler waits for a message, and that thread during terminate().
+        self.is_receiving = False
+        self.ending_handler: Any = None
+
         def get_and_report() -> object:
+            self.is_receiving = True
             result = get()
+            self.is_receiving = False
             if progress.add(result is not None):
                 notifier.put(None)
             return result
@@ -178,6 +184,10 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
 
     def workers(self) -> list[Any]:
         return list(self.list)
+
+    def reads_last_results(self) -> bool:
+        handler = self.ending_handler
+        return bool(handler and handler.is_alive()) and not self.supervisor.error
 
     def has_vacancy(self) -> bool:
         """The pool itself restores only the size with which it was made."""
@@ -211,7 +221,14 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
 
     def terminate(self, terminate: Callable[..., None], *args: Any) -> None:
         supervisor, (task_handler, result_handler) = self.supervisor, args[7:9]
+        # A callback may have called this.
+        is_elsewhere = result_handler.ident != get_ident()
+        self.ending_handler = result_handler if is_elsewhere else None
         supervisor.close()
+
+        def put_unless_lost(sentinel: None) -> None:
+            await_lock(self.results._wlock, supervisor)
+            self.results.put(sentinel)
 
         def join_unless_lost(thread: Any) -> None:
             """After a loss, the thread may wait for a sentinel, a lock or the rest of a message."""
@@ -230,11 +247,16 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
                 self.tasks._writer.send(None)
             self.tasks._rlock.release()
 
-        with suppress(WorkerLostError):  # No result is awaited any more.
+        try:
             if not supervisor.error:
                 task_handler.join = lambda: join_unless_lost(task_handler)
                 result_handler.join = join_and_dismiss
-                terminate(*args)
+                terminate(*args[:3], View(self.results, put=put_unless_lost), *args[4:])
+        except WorkerLostError:
+            # No result is awaited any more, but a callback must finish.
+            while is_elsewhere and result_handler.is_alive() and not self.is_receiving:
+                sleep(JOIN_SECONDS)
+        self.ending_handler = None
         for thread in task_handler, result_handler:
             vars(thread).pop("join", None)
         supervisor.finish()
@@ -415,8 +437,6 @@ def install(module: ModuleType) -> None:
         if supervisor := getattr(tasks, "_mos_supervisor", None):
             await_lock(tasks._rlock, supervisor)
         drain(tasks, *args)
-        if supervisor:  # Pool puts a sentinel among the results next.
-            await_lock(supervisor.pool.results._wlock, supervisor)
 
     @functools.wraps(join)
     def join_unless_lost(self: Any) -> None:
