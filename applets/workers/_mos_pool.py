@@ -11,6 +11,7 @@ from _thread import RLock, get_ident
 from _weakref import ref
 from collections import deque
 from contextlib import suppress
+from threading import current_thread
 from time import sleep
 
 from _mos_adapter import Adapter, require, require_common
@@ -31,6 +32,7 @@ RECHECK_SECONDS, JOIN_SECONDS, BROKER_SECONDS = 1, 0.05, 0.001
 INTERNALS = {
     "Pool": """_cache _change_notifier _get_sentinels _initializer _inqueue _maxtasksperchild _outqueue
         _pool _processes _quick_get _quick_put _repopulate_pool _state _worker_handler CLOSE RUN""",
+    "Pool._handle_tasks": "(taskqueue put outqueue pool)",
     "Pool._handle_workers": """(cls cache taskqueue ctx Process processes pool inqueue outqueue initializer
         initargs maxtasksperchild wrap_exception)""",
     "Pool._help_stuff_finish": "(inqueue task_handler size)",
@@ -232,15 +234,14 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
 
         def join_unless_lost(thread: Any) -> None:
             """After a loss, the thread may wait for a sentinel, a lock or the rest of a message."""
-            del thread.join
-            thread.join(JOIN_SECONDS)
+            type(thread).join(thread, JOIN_SECONDS)
             while thread.is_alive():
                 supervisor.check_workers()
-                thread.join(RECHECK_SECONDS)
+                type(thread).join(thread, RECHECK_SECONDS)
 
-        def join_and_dismiss() -> None:
+        def join_and_dismiss(thread: Any) -> None:
             """A remote worker that survives SIGTERM may have been too late for its sentinel."""
-            join_unless_lost(result_handler)
+            join_unless_lost(thread)
             while self.tasks._reader.poll():
                 self.tasks._reader.recv_bytes()
             for _ in self.list:
@@ -249,8 +250,8 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
 
         try:
             if not supervisor.error:
-                task_handler.join = lambda: join_unless_lost(task_handler)
-                result_handler.join = join_and_dismiss
+                replace_join(task_handler, join_unless_lost)
+                replace_join(result_handler, join_and_dismiss)
                 terminate(*args[:3], View(self.results, put=put_unless_lost), *args[4:])
         except WorkerLostError:
             # No result is awaited any more, but a callback must finish.
@@ -265,7 +266,9 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
 
     def join(self, pool: Any, module: ModuleType) -> bool:
         """Returns False if the pool's threads may never end."""
-        supervisor = self.supervisor
+        supervisor = vars(self).get("supervisor")
+        if not supervisor:  # Another thread has just terminated the pool.
+            return True
         if pool._state == module.CLOSE:
             pool._worker_handler.join()
         with suppress(WorkerLostError):
@@ -281,6 +284,16 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
         if supervisor.error and pool._state == module.CLOSE:
             raise supervisor.error
         return not supervisor.error
+
+
+def replace_join(thread: Any, join: Callable[[Any], None]) -> None:
+    """Only for the calling thread, since another may be in Pool.join()."""
+    caller, original = get_ident(), thread.join
+
+    def join_for_caller(*args: object, **kwargs: object) -> None:
+        join(thread) if get_ident() == caller else original(*args, **kwargs)
+
+    thread.join = join_for_caller
 
 
 def await_lock(lock: Any, supervisor: Supervisor) -> None:
@@ -400,7 +413,7 @@ def install(module: ModuleType) -> None:
     start_workers, maintain = cls._repopulate_pool_static, cls._maintain_pool
     handle, terminate = cls._handle_workers.__func__, cls._terminate_pool.__func__
     drain, wait = cls._help_stuff_finish, cls._wait_for_updates
-    join, map_async = cls.join, cls._map_async
+    join, map_async, handle_tasks = cls.join, cls._map_async, cls._handle_tasks
 
     def start_allowed(ctx: Any, kind: Any, size: int, workers: Any, *rest: Any) -> None:
         def start_one() -> None:
@@ -428,6 +441,23 @@ def install(module: ModuleType) -> None:
     def handle_with_adapter(*args: Any) -> None:
         adapter = adapter_of(args[6])
         adapter.handle_workers(handle, *args) if adapter else handle(*args)
+
+    def handle_tasks_until_terminated(*args: Any) -> None:
+        results = args[2]
+
+        def put_unless_terminated(sentinel: None) -> None:
+            """terminate() sends its own sentinel, and may then kill a worker that has the lock."""
+            while not results._wlock.acquire(True, RECHECK_SECONDS):
+                if vars(current_thread())["_state"] != module.RUN:
+                    return
+            try:
+                results._writer.send(sentinel)
+            finally:
+                results._wlock.release()
+
+        if isinstance(adapter_of(args[3]), PoolAdapter):
+            args = (*args[:2], View(results, put=put_unless_terminated), *args[3:])
+        handle_tasks(*args)
 
     def terminate_with_adapter(*args: Any) -> None:
         adapter = adapter_of(args[4])
@@ -478,6 +508,7 @@ def install(module: ModuleType) -> None:
     cls._maintain_pool = staticmethod(maintain_with_adapter)
     cls._wait_for_updates = staticmethod(wait_for_growth)
     cls._help_stuff_finish = staticmethod(drain_unless_lost)
+    cls._handle_tasks = staticmethod(handle_tasks_until_terminated)
     cls._handle_workers = classmethod(handle_with_adapter)
     cls._terminate_pool = classmethod(terminate_with_adapter)
     cls.join, cls._map_async = join_unless_lost, map_for_full_size

@@ -99,6 +99,16 @@ fn terminate_ends_a_worker_that_ignores_sigterm() {
 }
 
 #[test]
+fn terminate_returns_if_it_has_killed_a_worker_with_the_lock_of_the_results() {
+    run("passes mosrun --workers=3 $python $data/unseen.py killed_with_lock");
+}
+
+#[test]
+fn one_thread_may_join_a_pool_while_another_terminates_it() {
+    run("unseen joined_during_terminate");
+}
+
+#[test]
 fn join_does_not_wait_for_the_child_of_a_worker() {
     run("unseen join_ignores_grandchildren");
 }

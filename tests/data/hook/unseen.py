@@ -4,12 +4,14 @@ import contextlib
 import fcntl
 import functools
 import io
+import logging
 import multiprocessing
 import os
 import signal
 import sys
 import tempfile
 import threading
+import time
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from multiprocessing.pool import ThreadPool
 from pathlib import Path
@@ -143,6 +145,55 @@ def survives_sigterm():
     with FORK.Pool(1, signal.sigwait, [[signal.SIGTERM]]):
         (worker,) = multiprocessing.active_children()
     assert worker.exitcode == 0
+
+
+def exit_with_results_lock(*_):
+    multiprocessing.current_process()._args[1]._wlock.acquire()
+    os._exit(0)
+
+
+def killed_with_lock():
+    """This hangs natively, where the task handler needs that lock for its sentinel."""
+
+    def items():
+        is_iterating.set()
+        while worker.is_alive():
+            time.sleep(0.02)
+        yield 0
+
+    is_iterating = threading.Event()
+    with FORK.Pool(1, signal.signal, [signal.SIGTERM, exit_with_results_lock]) as pool:
+        (worker,) = multiprocessing.active_children()
+        pool.apply(int)
+        pool.apply_async(time.sleep, [600])
+        pool.imap(int, items())
+        is_iterating.wait()
+        while pool._inqueue._reader.poll():
+            time.sleep(0.02)
+
+
+def joined_during_terminate():
+    """The log handler delays terminate() at its start, until join() has returned."""
+
+    class Delay(logging.Handler):
+        def handle(self, record):
+            if record.msg == "finalizing pool":
+                os.write(writer, b".")
+                has_joined.wait()
+
+    has_joined, (reader, writer) = threading.Event(), os.pipe()
+    multiprocessing.get_logger().addHandler(Delay())
+    multiprocessing.get_logger().setLevel(logging.DEBUG)
+    pool = FORK.Pool(1)
+    pool.apply_async(os.read, [reader, 1])
+    pool.close()
+    with ThreadPoolExecutor(1) as threads:
+        terminated = threads.submit(pool.terminate)
+        try:
+            pool.join()
+        finally:
+            has_joined.set()
+        terminated.result()
 
 
 def fork_and_return(reader, writer):
