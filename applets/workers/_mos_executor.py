@@ -16,7 +16,13 @@ from threading import RLock, current_thread
 from time import monotonic
 
 import _mos_growth as growth
-from _mos_adapter import Adapter, has_green_threads, require, require_common
+from _mos_adapter import (
+    Adapter,
+    has_green_threads,
+    import_module,
+    require,
+    require_common,
+)
 from _mos_counts import DefaultSize
 from _mos_losses import Loss
 from _mos_queues import View
@@ -131,12 +137,14 @@ class ExecutorAdapter(Adapter):
                 supervisor.resume()
 
     def fill(self, size: int) -> None:
-        with self.lock(), self.starting:
+        """Call with lock()."""
+        with self.starting:
             while len(self.processes) < size:
                 self.adjust(self.sized(size))
 
     def fill_allowed(self) -> None:
-        self.fill(self.supervisor.growth.allowed)
+        with self.lock():
+            self.fill(self.supervisor.growth.allowed)
 
     def fail(self) -> None:
         """Before Python 3.11.5, the queue's thread would wait for ever to write a large task."""
@@ -191,7 +199,7 @@ class ExecutorAdapter(Adapter):
         with self.lock():
             size = len(self.processes)
             self.processes.pop(process.pid).join()
-        self.fill(size)
+            self.fill(size)
 
     def complete(self) -> None:
         supervisor, workers = self.supervisor, self.workers()
@@ -259,6 +267,40 @@ class LokyAdapter(ExecutorAdapter):
 
     def lock(self) -> Any:
         return self.state["_processes_management_lock"]
+
+
+class CountedWorkers(View):  # type: ignore[misc]
+    """An executor's workers, each of which counts as alive until the manager has removed it."""
+
+    def __len__(self) -> int:
+        return len(self.original)
+
+    def values(self) -> list[View]:
+        return [View(it, is_alive=lambda: True) for it in list(self.original.values())]
+
+
+class ResizedExecutor(View):  # type: ignore[misc]
+    """What loky's _resize() gets for an executor.
+
+    It would wait forever for a lost worker to be alive, and would not dismiss that worker's replacement.
+    """
+
+    def __init__(self, executor: Any) -> None:
+        super().__init__(executor, _processes=CountedWorkers(executor._processes))
+
+    def __setattr__(self, name: str, value: object) -> None:
+        setattr(self.original, name, value)
+
+    def _adjust_process_count(self) -> None:
+        """If the executor has broken meanwhile, its next submit() raises the usual error."""
+        try:
+            if not self._flags.broken:
+                self.original._adjust_process_count()
+        except WorkerLostError:
+            pass
+        except (OSError, ValueError):  # Its queues are closed.
+            if not self._flags.broken:
+                raise
 
 
 def poller(reader: Any) -> Callable[[], object]:
@@ -334,6 +376,18 @@ def patch_manager(module: Any) -> None:
     cls.join_executor_internals = complete_and_join
 
 
+def patch_resize(module: ModuleType) -> None:
+    name = module.__name__.replace("process_executor", "reusable_executor")
+    cls = import_module(name)._ReusablePoolExecutor
+    resize = cls._resize
+
+    @functools.wraps(resize)
+    def resize_despite_losses(self: Any, *args: object, **kwargs: object) -> None:
+        resize(ResizedExecutor(self), *args, **kwargs)
+
+    cls._resize = resize_despite_losses
+
+
 def report_losses(module: Any, kind: type[ExecutorAdapter]) -> None:
     """A worker that is lost after its last result may have held output, and no future says so."""
     cls = module.ProcessPoolExecutor
@@ -364,6 +418,8 @@ def report_losses(module: Any, kind: type[ExecutorAdapter]) -> None:
 def install(module: Any) -> None:
     kind = LokyAdapter if "loky" in module.__name__ else ExecutorAdapter
     check_internals(module, kind)
+    if kind is LokyAdapter:
+        patch_resize(module)
     cls = module.ProcessPoolExecutor
     adjust = cls._adjust_process_count
     wait = module.wait if kind is LokyAdapter else module.mp.connection.wait

@@ -149,6 +149,17 @@ fn a_replacement_is_a_new_worker() {
 }
 
 #[test]
+fn loky_may_resize_its_pool_just_after_a_loss() {
+    run("
+        with_joblib
+        for size in 1 3; do
+            passes mosrun --workers=3 -L -h --retry-tasks $python $data/resized.py $size replaced
+            passes mosrun --workers=3 -L -h --no-survive $python $data/resized.py $size broken
+        done
+    ");
+}
+
+#[test]
 fn a_replacement_inherits_what_the_first_worker_did() {
     run("replaced first_state inherited_pipe redirected_pipe");
 }
