@@ -120,7 +120,7 @@ class ExecutorAdapter(Adapter):
     def start_allowed(self, executor: Any, start: Callable[[Any], None]) -> None:
         supervisor = self.supervisor
         with self.starting:
-            size = take_size(executor)
+            size, launches = take_size(executor), supervisor.launches
             if self.size != size:  # loky has resized it.
                 self.size = executor._max_workers
                 supervisor.growth.close()
@@ -135,6 +135,8 @@ class ExecutorAdapter(Adapter):
                     supervisor.delay(max(allowed, len(self.processes)))
             finally:
                 supervisor.resume()
+        if supervisor.launches != launches:
+            wake_manager(executor)
 
     def fill(self, size: int) -> None:
         """Call with lock()."""
@@ -314,6 +316,14 @@ def poller(reader: Any) -> Callable[[], object]:
 
 def adapter_of(reader: object) -> Any:
     return getattr(reader, "_mos_adapter", None)
+
+
+def wake_manager(executor: Any) -> None:
+    """submit() wakes it before it starts workers, so it might not watch those."""
+    manager = vars(executor).get("_executor_manager_thread")
+    if manager and manager is not current_thread():
+        with suppress(OSError):  # It has ended.
+            manager.thread_wakeup.wakeup()
 
 
 def take_size(executor: Any) -> int:

@@ -36,10 +36,21 @@ class Loss:
                 self.on_raised()
             return error
 
+        def set_exception(future: Any, error: BaseException) -> None:
+            """Otherwise a cancelled future would end the executor's thread, or never wake its waiters."""
+            try:
+                cls.set_exception(future, error)
+            except Exception:
+                if not future.cancelled():
+                    raise
+                future.set_running_or_notify_cancel()
+
         watched = property(get, lambda it, error: vars(it).update(_exception=error))
         if futures:
-            cls, self.has_futures = type(futures[0]), True
-            subclass = type(cls.__name__, (cls,), {"_exception": watched})
+            cls: Any = type(futures[0])
+            self.has_futures = True
+            members = {"_exception": watched, "set_exception": set_exception}
+            subclass = type(cls.__name__, (cls,), members)
             for future in futures:
                 future.__class__ = subclass
 

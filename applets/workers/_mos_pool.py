@@ -14,7 +14,7 @@ from contextlib import suppress
 from threading import current_thread
 from time import sleep
 
-from _mos_adapter import Adapter, require, require_common
+from _mos_adapter import Adapter, import_module, require, require_common
 from _mos_counts import DefaultThreads
 from _mos_growth import ThreadGrowth
 from _mos_queues import View
@@ -237,6 +237,10 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
             type(thread).join(thread, JOIN_SECONDS)
             while thread.is_alive():
                 supervisor.check_workers()
+                have_exited = all(it.exitcode is not None for it in self.list)
+                if have_exited and not task_handler.is_alive():
+                    # SIGTERM may have killed a worker in the middle of a result.
+                    self.results._writer.close()
                 type(thread).join(thread, RECHECK_SECONDS)
 
         def join_and_dismiss(thread: Any) -> None:
@@ -257,9 +261,10 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
             # No result is awaited any more, but a callback must finish.
             while is_elsewhere and result_handler.is_alive() and not self.is_receiving:
                 sleep(JOIN_SECONDS)
-        self.ending_handler = None
-        for thread in task_handler, result_handler:
-            vars(thread).pop("join", None)
+        finally:
+            self.ending_handler = None
+            for thread in task_handler, result_handler:
+                vars(thread).pop("join", None)
         supervisor.finish()
         if not supervisor.error:  # The queues are freed with the pool.
             del self.list.adapter, self.supervisor
@@ -407,9 +412,10 @@ def count_maps(module: ModuleType) -> None:
 
 
 def install(module: ModuleType) -> None:
-    require_common(module.__name__.split(".")[0])
+    package = module.__name__.split(".")[0]
+    require_common(package)
     require(module, INTERNALS)
-    cls = module.Pool
+    cls, queues = module.Pool, import_module(f"{package}.queues")
     start_workers, maintain = cls._repopulate_pool_static, cls._maintain_pool
     handle, terminate = cls._handle_workers.__func__, cls._terminate_pool.__func__
     drain, wait = cls._help_stuff_finish, cls._wait_for_updates
@@ -455,7 +461,8 @@ def install(module: ModuleType) -> None:
             finally:
                 results._wlock.release()
 
-        if isinstance(adapter_of(args[3]), PoolAdapter):
+        # Another kind of queue may have its own format.
+        if adapter_of(args[3]) and type(results) is queues.SimpleQueue:
             args = (*args[:2], View(results, put=put_unless_terminated), *args[3:])
         handle_tasks(*args)
 

@@ -60,6 +60,8 @@ class Supervisor:
         self.thread = _thread.allocate_lock()
         # How many of its first workers the pool has started. Those after resume() are late.
         self.started, self.is_running = 0, False
+        # How many workers it has started in all, with replacements.
+        self.launches = 0
         self.source: Source | None = None
         # Gives a late worker what the first ones have inherited through a fork.
         self.template: Template | None = None
@@ -130,6 +132,9 @@ class Supervisor:
                 vars(process).pop("_mos_channel").close()
         with self.lock:
             self.started += is_first
+            self.launches += 1
+            if self.error:  # The pool has failed meanwhile, and killed the others.
+                kill_all([process])
             if lost and self.vacancies:
                 self.forget_inheritor(self.vacancies.popleft())
             if worker and self.broker:

@@ -99,8 +99,17 @@ fn terminate_ends_a_worker_that_ignores_sigterm() {
 }
 
 #[test]
-fn terminate_returns_if_it_has_killed_a_worker_with_the_lock_of_the_results() {
-    run("passes mosrun --workers=3 $python $data/unseen.py killed_with_lock");
+fn terminate_returns_if_it_has_killed_a_worker_that_was_sending_a_result() {
+    run("
+        for case in killed_with_lock killed_within_result; do
+            passes mosrun --workers=3 $python $data/unseen.py $case
+        done
+    ");
+}
+
+#[test]
+fn a_pool_may_be_joined_after_an_exception_in_terminate() {
+    run("unseen interrupted_terminate");
 }
 
 #[test]
@@ -177,6 +186,15 @@ fn a_replacement_gets_the_initargs_of_the_lost_worker() {
 #[test]
 fn an_executor_reports_a_loss_after_the_last_result() {
     run("replaced loss_after_last_result");
+}
+
+#[test]
+fn no_future_or_worker_outlasts_a_failed_executor() {
+    run(r#"
+        unprotected() { passes mosrun --workers=2 -L -h --no-survive $python $data/replaced.py $1; }
+        unprotected cancelled_future
+        with_joblib; unprotected unwatched_worker_in_child; unprotected started_during_failure
+    "#);
 }
 
 #[test]

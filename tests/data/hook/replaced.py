@@ -8,7 +8,7 @@ import subprocess
 import sys
 import threading
 import time
-from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
+from concurrent.futures import BrokenExecutor, ProcessPoolExecutor, wait
 from contextlib import suppress
 from functools import partial
 
@@ -23,6 +23,11 @@ def kill_guest():
 
 def migrate():
     os.open("/proc/self/migrate", os.O_WRONLY | os.O_CREAT, 2)
+
+
+def wait_until(condition):
+    while not condition():
+        time.sleep(0.02)
 
 
 def lose_once():
@@ -324,6 +329,65 @@ def unread_futures():
         executor.submit(print, "missing")
         after_loss(int)
     os.mkdir("finished")
+
+
+def cancelled_future():
+    """It is queued ahead of another one when the pool fails."""
+    with ProcessPoolExecutor(1, SPAWN) as executor:
+        futures = [executor.submit(lose_once) for _ in range(9)]
+        assert futures[-2].cancel()
+        after_loss(partial(wait, futures))
+        assert isinstance(futures[-1].exception(), BrokenExecutor)
+
+
+def unwatched_worker():
+    """After an idle timeout, loky's manager is waiting again when submit() starts a worker."""
+    from joblib.externals import loky
+
+    def is_waiting():
+        frame = sys._current_frames()[executor._executor_manager_thread.ident]
+        return executor._work_ids.empty() and frame.f_code.co_name == "select"
+
+    def wait_and_launch(process):
+        wait_until(is_waiting)
+        return launch(process)
+
+    executor = loky.get_reusable_executor(1, timeout=1)
+    executor.submit(int).result()
+    wait_until(lambda: not executor._processes and is_waiting())
+    cls = executor._context.Process
+    launch, cls._Popen = cls._Popen, staticmethod(wait_and_launch)
+    error = after_loss(executor.submit(lose_once).exception)
+    assert isinstance(error, BrokenExecutor)
+
+
+def unwatched_worker_in_child():
+    """A nested pool makes no reports of progress, which would wake the manager."""
+    child = FORK.Process(target=unwatched_worker)
+    child.start()
+    child.join()
+    assert child.exitcode == 0
+
+
+def started_during_failure():
+    """loky's pool fails just after it has started a further worker, which it does not know yet."""
+    from joblib.externals import loky
+
+    def launch_and_lose(process):
+        popen = launch(process)
+        kill_guest()
+        wait_until(lambda: executor._executor_manager_thread_wakeup._closed)
+        return popen
+
+    executor = loky.get_reusable_executor(1, timeout=None)
+    executor.submit(migrate).result()
+    cls = executor._context.Process
+    launch, cls._Popen = cls._Popen, staticmethod(launch_and_lose)
+    loky.get_reusable_executor(2, timeout=None)
+    wait_until(lambda: not multiprocessing.active_children())
+    with suppress(BrokenExecutor):
+        executor.submit(int)
+        raise AssertionError("the pool has not failed")
 
 
 def read_futures():

@@ -39,7 +39,7 @@ def outcome():
         assert executor.submit(abs, -1).result() == 1
     except loky.BrokenProcessPool:
         return "broken"
-    assert len(executor._processes) == SIZE
+    wait_until(lambda: len(executor._processes) == SIZE)
     return "replaced"
 
 

@@ -147,6 +147,18 @@ def survives_sigterm():
     assert worker.exitcode == 0
 
 
+def announce_and_sleep(path):
+    os.mkdir(path)
+    time.sleep(600)
+
+
+def occupy_worker(pool):
+    with tempfile.TemporaryDirectory() as directory:
+        pool.apply_async(announce_and_sleep, [f"{directory}/started"])
+        while not os.listdir(directory):
+            time.sleep(0.02)
+
+
 def exit_with_results_lock(*_):
     multiprocessing.current_process()._args[1]._wlock.acquire()
     os._exit(0)
@@ -164,12 +176,49 @@ def killed_with_lock():
     is_iterating = threading.Event()
     with FORK.Pool(1, signal.signal, [signal.SIGTERM, exit_with_results_lock]) as pool:
         (worker,) = multiprocessing.active_children()
-        pool.apply(int)
-        pool.apply_async(time.sleep, [600])
+        occupy_worker(pool)
         pool.imap(int, items())
         is_iterating.wait()
-        while pool._inqueue._reader.poll():
+
+
+def exit_within_result(*_):
+    results = multiprocessing.current_process()._args[1]
+    os.write(results._writer.fileno(), (9).to_bytes(4, "big") + b"half")
+    os._exit(0)
+
+
+def killed_within_result():
+    """This hangs natively, where the result handler waits for the rest."""
+
+    def callback(_):
+        is_called.set()
+        while worker.is_alive():
             time.sleep(0.02)
+
+    is_called = threading.Event()
+    with FORK.Pool(1, signal.signal, [signal.SIGTERM, exit_within_result]) as pool:
+        (worker,) = multiprocessing.active_children()
+        pool.apply_async(int, callback=callback)
+        is_called.wait()
+        occupy_worker(pool)
+
+
+def interrupted_terminate():
+    """An exception ends terminate() while it waits for a worker."""
+
+    def interrupt():
+        del worker.join
+        raise KeyboardInterrupt
+
+    pool = FORK.Pool(1, signal.signal, [signal.SIGTERM, signal.SIG_IGN])
+    (worker,) = multiprocessing.active_children()
+    occupy_worker(pool)
+    worker.join = interrupt
+    with contextlib.suppress(KeyboardInterrupt):
+        pool.terminate()
+    assert "join" not in vars(worker)
+    worker.kill()
+    pool.join()
 
 
 def joined_during_terminate():
