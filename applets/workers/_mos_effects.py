@@ -129,7 +129,9 @@ def patch_housekeeping() -> None:
 def may_write(handler: object) -> bool:
     module = str(getattr(handler, "__module__", ""))
     # has_buffered_records() covers logging.shutdown().
-    return module != "logging" and module.split(".")[0] not in CLEANING_PACKAGES
+    # In Python 3.8, concurrent.futures.process awaits only its workers, and the warden looks for children.
+    is_covered = module in ("logging", "concurrent.futures.process")
+    return not is_covered and module.split(".")[0] not in CLEANING_PACKAGES
 
 
 def is_relevant(handler: object) -> bool:
