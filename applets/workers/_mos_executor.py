@@ -322,7 +322,7 @@ def wake_manager(executor: Any) -> None:
     """submit() wakes it before it starts workers, so it might not watch those."""
     manager = vars(executor).get("_executor_manager_thread")
     if manager and manager is not current_thread():
-        with suppress(OSError):  # It has ended.
+        with suppress(OSError, TypeError):  # It is closing that pipe.
             manager.thread_wakeup.wakeup()
 
 

@@ -462,7 +462,9 @@ def install(module: ModuleType) -> None:
                 results._wlock.release()
 
         # Another kind of queue may have its own format.
-        if adapter_of(args[3]) and type(results) is queues.SimpleQueue:
+        kind = type(results)
+        is_known = kind is queues.SimpleQueue or kind.__module__ == "joblib.pool"
+        if is_known and adapter_of(args[3]):
             args = (*args[:2], View(results, put=put_unless_terminated), *args[3:])
         handle_tasks(*args)
 

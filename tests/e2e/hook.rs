@@ -104,6 +104,7 @@ fn terminate_returns_if_it_has_killed_a_worker_that_was_sending_a_result() {
         for case in killed_with_lock killed_within_result; do
             passes mosrun --workers=3 $python $data/unseen.py $case
         done
+        with_joblib; passes mosrun --workers=3 $python $data/unseen.py killed_with_joblibs_lock
     ");
 }
 

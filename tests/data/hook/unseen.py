@@ -149,7 +149,8 @@ def survives_sigterm():
 
 def announce_and_sleep(path):
     os.mkdir(path)
-    time.sleep(600)
+    while True:
+        time.sleep(0.02)
 
 
 def occupy_worker(pool):
@@ -164,7 +165,7 @@ def exit_with_results_lock(*_):
     os._exit(0)
 
 
-def killed_with_lock():
+def killed_with_lock(make=FORK.Pool):
     """This hangs natively, where the task handler needs that lock for its sentinel."""
 
     def items():
@@ -174,16 +175,23 @@ def killed_with_lock():
         yield 0
 
     is_iterating = threading.Event()
-    with FORK.Pool(1, signal.signal, [signal.SIGTERM, exit_with_results_lock]) as pool:
+    arguments = [signal.SIGTERM, exit_with_results_lock]
+    with make(1, initializer=signal.signal, initargs=arguments) as pool:
         (worker,) = multiprocessing.active_children()
         occupy_worker(pool)
         pool.imap(int, items())
         is_iterating.wait()
 
 
+def killed_with_joblibs_lock():
+    from joblib.pool import PicklingPool
+
+    killed_with_lock(functools.partial(PicklingPool, context=FORK))
+
+
 def exit_within_result(*_):
     results = multiprocessing.current_process()._args[1]
-    os.write(results._writer.fileno(), (9).to_bytes(4, "big") + b"half")
+    os.write(results._writer.fileno(), (999).to_bytes(4, "big") + b"half")
     os._exit(0)
 
 
