@@ -1,5 +1,6 @@
 //! Logs changes in the membership of the cluster, and tells jobs which nodes have gone down.
 
+use std::cell::LazyCell;
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -41,6 +42,12 @@ impl Nodes {
         if cluster.modes().off {
             return;
         }
+        // After a start, all nodes come up at once, and few have a file to remove.
+        let listed = LazyCell::new(|| down_nodes::list(&cluster.config().paths));
+        let has_no_file = |node| {
+            let address = cluster.primary_address(node).into();
+            listed.as_ref().is_ok_and(|down| !down.contains(&address))
+        };
         let mut states = HashMap::with_capacity(self.0.as_ref().map_or(0, HashMap::len));
         for node in cluster
             .config()
@@ -54,7 +61,8 @@ impl Nodes {
                 }
                 let before = before.flatten().unwrap_or(State::Unknown);
                 let state = log_change(cx, node, before);
-                if state != before && [state, before].contains(&State::Up) {
+                let has_changed = state != before && [state, before].contains(&State::Up);
+                if has_changed && !(before == State::Unknown && has_no_file(node)) {
                     publish(cluster, node, state != State::Up);
                 }
                 state
