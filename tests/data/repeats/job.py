@@ -298,7 +298,9 @@ def main():
 def run_case():
     global shared, pipe
     if KIND in ("maps", "stores"):
-        shared = multiprocessing.connection.Connection(os.memfd_create("shared"))
+        # Some builds of Python 3.8 lack os.memfd_create(). 1 is MFD_CLOEXEC.
+        fd = __import__("ctypes").CDLL(None).memfd_create(b"shared", 1)
+        shared = multiprocessing.connection.Connection(fd)
         os.ftruncate(shared.fileno(), 1)
     if KIND == "reads_pipe":
         pipe, writer = multiprocessing.Pipe(False)
