@@ -8,17 +8,18 @@ from __future__ import annotations
 
 import functools
 from _thread import RLock, get_ident
-from _weakref import ref
 from collections import deque
 from contextlib import suppress
 from threading import current_thread
 from time import sleep
 
-from _mos_adapter import Adapter, import_module, require, require_common
+from _mos_adapter import Adapter, require, require_common
 from _mos_counts import DefaultThreads
 from _mos_growth import ThreadGrowth
 from _mos_queues import View
+from _mos_submissions import Submissions, count_maps
 from _mos_supervisor import Supervisor, WorkerLostError
+from _mos_tasks import NoLock
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -26,9 +27,8 @@ if TYPE_CHECKING:
     from types import ModuleType
     from typing import Any
 
-    from _mos_warden import Progress, Work
-
 RECHECK_SECONDS, JOIN_SECONDS, BROKER_SECONDS = 1, 0.05, 0.001
+LIBRARY_QUEUES = "multiprocessing.queues", "multiprocess.queues"
 INTERNALS = {
     "Pool": """_cache _change_notifier _get_sentinels _initializer _inqueue _maxtasksperchild _outqueue
         _pool _processes _quick_get _quick_put _repopulate_pool _state _worker_handler CLOSE RUN""",
@@ -52,45 +52,6 @@ INTERNALS = {
     "wait": "",
     "worker": "(inqueue outqueue initializer initargs maxtasks)",
 }
-
-# Taking their length runs none of the program's code.
-SIZED = [list, tuple, range, str, bytes, set, frozenset, dict, deque]
-SIZED += [type({}.keys()), type({}.values()), type({}.items())]
-
-
-class Submissions:
-    """Counts the tasks that a Pool has been given. Each job is in the pool's cache before it is counted."""
-
-    def __init__(self, progress: Progress, cache: Any) -> None:
-        self.progress, self.cache = progress, ref(cache)
-        self.singles = self.mapped = self.unanswered = 0
-        # The expected tasks of each imap whose input has not ended, and of each thread's next one.
-        self.streams: dict[int, int | None] = {}
-        self.announced: dict[int, int] = {}
-
-    def on_stream(self, key: int) -> None:
-        size = self.streams[key] = self.announced.get(get_ident())
-        self.on_map(size or 0)
-
-    def on_map(self, tasks: int) -> None:
-        self.mapped += tasks
-        self.wake()
-
-    def wake(self) -> None:
-        """It takes no lock, which a signal could leave held. So short a write is atomic."""
-        if self.progress.on_new_work() and (cache := self.cache()) is not None:
-            with suppress(OSError):
-                cache.notifier._writer.send(None)
-
-    def survey(self) -> Work:
-        finished, singles = self.progress.count, self.singles
-        total = singles + self.mapped
-        if None in list(self.streams.values()):
-            return None, singles
-        # A task that cannot be pickled has no result.
-        if not self.cache() and finished == self.progress.count:
-            self.unanswered = total - finished
-        return total - self.unanswered, singles
 
 
 class Workers(list):  # type: ignore[type-arg]
@@ -159,6 +120,8 @@ class ThreadPoolAdapter:
 class PoolAdapter(ThreadPoolAdapter, Adapter):
     def __init__(self, pool: Any) -> None:
         self.tasks, self.results = pool._inqueue, pool._outqueue
+        # A subclass may have a queue of its own for the results, with neither lock nor writer.
+        self.results_lock = getattr(self.results, "_wlock", None) or NoLock()
         self.has_initializer = pool._initializer is not None
         self.recycles = bool(pool._maxtasksperchild)
         self.supervisor = Supervisor(self, pool._processes)
@@ -221,15 +184,30 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
         finally:
             supervisor.close()
 
+    def put_unless_terminated(self, module: ModuleType, sentinel: None) -> None:
+        """For the task handler. terminate() sends its own sentinel, and may kill a worker that has the lock."""
+        results, lock = self.results, self.results_lock
+        while not lock.acquire(True, RECHECK_SECONDS):
+            if vars(current_thread())["_state"] != module.RUN:
+                return
+        try:
+            if has_known_format(results):
+                results._writer.send(sentinel)
+                return
+        finally:
+            lock.release()
+        results.put(sentinel)
+
     def terminate(self, terminate: Callable[..., None], *args: Any) -> None:
         supervisor, (task_handler, result_handler) = self.supervisor, args[7:9]
         # A callback may have called this.
         is_elsewhere = result_handler.ident != get_ident()
         self.ending_handler = result_handler if is_elsewhere else None
         supervisor.close()
+        writer = getattr(self.results, "_writer", None)
 
         def put_unless_lost(sentinel: None) -> None:
-            await_lock(self.results._wlock, supervisor)
+            await_lock(self.results_lock, supervisor)
             self.results.put(sentinel)
 
         def join_unless_lost(thread: Any) -> None:
@@ -238,9 +216,9 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
             while thread.is_alive():
                 supervisor.check_workers()
                 have_exited = all(it.exitcode is not None for it in self.list)
-                if have_exited and not task_handler.is_alive():
+                if have_exited and not task_handler.is_alive() and writer:
                     # SIGTERM may have killed a worker in the middle of a result.
-                    self.results._writer.close()
+                    writer.close()
                 type(thread).join(thread, RECHECK_SECONDS)
 
         def join_and_dismiss(thread: Any) -> None:
@@ -289,6 +267,13 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
         if supervisor.error and pool._state == module.CLOSE:
             raise supervisor.error
         return not supervisor.error
+
+
+def has_known_format(queue: object) -> bool:
+    """Returns whether the queue only pickles an item and sends it, with its lock held."""
+    kind = type(queue)
+    is_simple = kind.__name__ == "SimpleQueue" and kind.__module__ in LIBRARY_QUEUES
+    return is_simple or kind.__module__ == "joblib.pool"
 
 
 def replace_join(thread: Any, join: Callable[[Any], None]) -> None:
@@ -366,56 +351,10 @@ def adapter_of(workers: object) -> Any:
     return getattr(workers, "adapter", None)
 
 
-def count_maps(module: ModuleType) -> None:
-    init_map, set_length = module.MapResult.__init__, module.IMapIterator._set_length
-
-    @functools.wraps(init_map)
-    def init_and_count(self: Any, /, *args: object, **kwargs: object) -> None:
-        init_map(self, *args, **kwargs)
-        if given := getattr(self._cache, "mos_submissions", None):
-            # The chunk size may be any float.
-            with suppress(ValueError, OverflowError):
-                given.on_map(int(self._number_left))
-
-    @functools.wraps(set_length)
-    def count_and_set_length(self: Any, length: int) -> None:
-        if given := getattr(self._cache, "mos_submissions", None):
-            given.mapped += length - (given.streams.get(self._job) or 0)
-            given.streams.pop(self._job, None)
-            given.wake()
-        set_length(self, length)
-
-    def announcing(imap: Callable[..., object]) -> Callable[..., object]:
-        @functools.wraps(imap)
-        def announce_and_imap(self: Any, /, *args: Any, **kwargs: Any) -> object:
-            given = getattr(self._cache, "mos_submissions", None)
-            named = dict(zip(("func", "iterable", "chunksize"), args), **kwargs)
-            items, chunk = named.get("iterable", ()), named.get("chunksize", 1)
-            is_sized = any(type(items) is it for it in SIZED)
-            if not given:
-                return imap(self, *args, **kwargs)
-            if is_sized and type(chunk) is int and chunk > 0:
-                with suppress(OverflowError):  # A range can be longer than any list.
-                    given.announced[get_ident()] = -(-len(items) // chunk)
-            try:
-                return imap(self, *args, **kwargs)
-            finally:
-                given.announced.pop(get_ident(), None)
-
-        return announce_and_imap
-
-    module._PoolCache.mos_submissions = None
-    module.MapResult.__init__ = init_and_count
-    module.IMapIterator._set_length = count_and_set_length
-    module.Pool.imap = announcing(module.Pool.imap)
-    module.Pool.imap_unordered = announcing(module.Pool.imap_unordered)
-
-
 def install(module: ModuleType) -> None:
-    package = module.__name__.split(".")[0]
-    require_common(package)
+    require_common(module.__name__.split(".")[0])
     require(module, INTERNALS)
-    cls, queues = module.Pool, import_module(f"{package}.queues")
+    cls = module.Pool
     start_workers, maintain = cls._repopulate_pool_static, cls._maintain_pool
     handle, terminate = cls._handle_workers.__func__, cls._terminate_pool.__func__
     drain, wait = cls._help_stuff_finish, cls._wait_for_updates
@@ -448,25 +387,12 @@ def install(module: ModuleType) -> None:
         adapter = adapter_of(args[6])
         adapter.handle_workers(handle, *args) if adapter else handle(*args)
 
-    def handle_tasks_until_terminated(*args: Any) -> None:
-        results = args[2]
-
-        def put_unless_terminated(sentinel: None) -> None:
-            """terminate() sends its own sentinel, and may then kill a worker that has the lock."""
-            while not results._wlock.acquire(True, RECHECK_SECONDS):
-                if vars(current_thread())["_state"] != module.RUN:
-                    return
-            try:
-                results._writer.send(sentinel)
-            finally:
-                results._wlock.release()
-
-        # Another kind of queue may have its own format.
-        kind = type(results)
-        is_known = kind is queues.SimpleQueue or kind.__module__ == "joblib.pool"
-        if is_known and adapter_of(args[3]):
-            args = (*args[:2], View(results, put=put_unless_terminated), *args[3:])
-        handle_tasks(*args)
+    def handle_tasks_with_adapter(*args: Any) -> None:
+        adapter, results = adapter_of(args[3]), args[2]
+        if isinstance(adapter, PoolAdapter) and results is adapter.results:
+            put = functools.partial(adapter.put_unless_terminated, module)
+            results = View(results, put=put)
+        handle_tasks(*args[:2], results, *args[3:])
 
     def terminate_with_adapter(*args: Any) -> None:
         adapter = adapter_of(args[4])
@@ -517,7 +443,7 @@ def install(module: ModuleType) -> None:
     cls._maintain_pool = staticmethod(maintain_with_adapter)
     cls._wait_for_updates = staticmethod(wait_for_growth)
     cls._help_stuff_finish = staticmethod(drain_unless_lost)
-    cls._handle_tasks = staticmethod(handle_tasks_until_terminated)
+    cls._handle_tasks = staticmethod(handle_tasks_with_adapter)
     cls._handle_workers = classmethod(handle_with_adapter)
     cls._terminate_pool = classmethod(terminate_with_adapter)
     cls.join, cls._map_async = join_unless_lost, map_for_full_size

@@ -228,6 +228,7 @@ pub fn export_python_hook() -> io::Result<()> {
         "_mos_sizes.py",
         "_mos_snapshot.py",
         "_mos_stalls.py",
+        "_mos_submissions.py",
         "_mos_supervisor.py",
         "_mos_tasks.py",
         "_mos_template.py",

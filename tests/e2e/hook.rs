@@ -94,6 +94,11 @@ fn the_programs_own_streams_are_unchanged() {
 }
 
 #[test]
+fn a_pool_may_have_its_own_queue_for_results() {
+    run("unseen own_results");
+}
+
+#[test]
 fn terminate_ends_a_worker_that_ignores_sigterm() {
     run("passes mosrun --workers=3 $python $data/unseen.py survives_sigterm");
 }
@@ -101,7 +106,7 @@ fn terminate_ends_a_worker_that_ignores_sigterm() {
 #[test]
 fn terminate_returns_if_it_has_killed_a_worker_that_was_sending_a_result() {
     run("
-        for case in killed_with_lock killed_within_result; do
+        for case in killed_with_lock killed_with_own_lock killed_within_result; do
             passes mosrun --workers=3 $python $data/unseen.py $case
         done
         with_joblib; passes mosrun --workers=3 $python $data/unseen.py killed_with_joblibs_lock

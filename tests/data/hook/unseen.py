@@ -13,7 +13,8 @@ import tempfile
 import threading
 import time
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
-from multiprocessing.pool import ThreadPool
+from multiprocessing.pool import Pool, ThreadPool
+from multiprocessing.queues import SimpleQueue
 from pathlib import Path
 
 FORK = multiprocessing.get_context("fork")
@@ -187,6 +188,56 @@ def killed_with_joblibs_lock():
     from joblib.pool import PicklingPool
 
     killed_with_lock(functools.partial(PicklingPool, context=FORK))
+
+
+class Results(SimpleQueue):
+    """The hook cannot know in which format a subclass sends its items."""
+
+
+class Channel:
+    """Has only what a Pool needs of the queue for its results."""
+
+    def __init__(self, ctx):
+        queue = ctx.SimpleQueue()
+        self.put, self._reader = queue.put, queue._reader
+
+
+def pool_with_results(kind, *args, **kwargs):
+    class Custom(Pool):
+        def _setup_queues(self):
+            super()._setup_queues()
+            self._outqueue = kind(ctx=FORK)
+            self._quick_get = self._outqueue._reader.recv
+
+    return Custom(*args, **kwargs, context=FORK)
+
+
+def killed_with_own_lock():
+    killed_with_lock(functools.partial(pool_with_results, Results))
+
+
+def own_results():
+    """The callback outlasts the worker, so terminate() must wait for the result handler."""
+
+    def callback(_):
+        is_called.set()
+        while pool._task_handler.is_alive() or worker.is_alive():
+            time.sleep(0.02)
+        time.sleep(0.2)
+
+    for kind in Results, Channel:
+        is_called = threading.Event()
+        with pool_with_results(kind, 1) as pool:
+            (worker,) = multiprocessing.active_children()
+            assert pool.apply(abs, [-1]) == 1
+            result = pool.apply_async(int, callback=callback)
+            is_called.wait()
+        assert result.ready()
+        pool = pool_with_results(kind, 1)
+        result = pool.apply_async(abs, [-2])
+        pool.close()
+        pool.join()
+        assert result.get() == 2
 
 
 def exit_within_result(*_):
