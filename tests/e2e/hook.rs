@@ -168,8 +168,8 @@ fn loky_may_resize_its_pool_just_after_a_loss() {
     run("
         with_joblib
         for size in 1 3; do
-            passes mosrun --workers=3 -L -h --retry-tasks $python $data/resized.py $size replaced
-            passes mosrun --workers=3 -L -h --no-survive $python $data/resized.py $size broken
+            passes mosrun --workers=3 -L -h --retry-tasks $python $data/replaced.py resized $size replaced
+            passes mosrun --workers=3 -L -h --no-survive $python $data/replaced.py resized $size broken
         done
     ");
 }

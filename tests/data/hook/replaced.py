@@ -1,4 +1,4 @@
-"""replaced.py CASE loses the only worker of a pool on node 2, under mosrun --retry-tasks."""
+"""replaced.py CASE [ARGUMENT...] loses the only worker of a pool that is on node 2."""
 
 import atexit
 import multiprocessing
@@ -39,8 +39,7 @@ def lose_once():
 
 
 def after_loss(get):
-    while not os.path.exists("waiting"):
-        time.sleep(0.02)
+    wait_until(lambda: os.path.exists("waiting"))
     kill_guest()
     result = get()
     os.rmdir("waiting")
@@ -263,8 +262,7 @@ def loss_after_last_result():
     with ProcessPoolExecutor(1, SPAWN) as executor:
         executor.submit(hold_output).result()
         kill_guest()
-        while multiprocessing.active_children():
-            time.sleep(0.02)
+        wait_until(lambda: not multiprocessing.active_children())
         try:
             executor.shutdown()
         except BrokenExecutor as error:
@@ -390,6 +388,45 @@ def started_during_failure():
         raise AssertionError("the pool has not failed")
 
 
+def resized(size, expected):
+    """loky resizes its pool of two before its manager has noticed a loss."""
+    sys.modules["numpy"] = None  # joblib starts faster without it.
+    from joblib.externals import loky
+
+    def leave_home():
+        migrate()
+        return os.getpid()
+
+    def delay_manager(_):
+        """loky cannot make its pool smaller without the manager."""
+        is_delayed.set()
+        wait_until(lambda: executor._max_workers == size)
+        if size > 2:
+            is_resized.wait()
+
+    def outcome():
+        try:
+            assert executor.submit(abs, -1).result() == 1
+        except loky.BrokenProcessPool:
+            return "broken"
+        wait_until(lambda: len(executor._processes) == size)
+        return "replaced"
+
+    size, go = int(size), f"go-{os.getpid()}"
+    is_delayed, is_resized = threading.Event(), threading.Event()
+    executor = loky.get_reusable_executor(2, timeout=None)
+    guest = executor.submit(leave_home).result()
+    future = executor.submit(wait_until, lambda: os.path.exists(go))
+    future.add_done_callback(delay_manager)
+    os.mkdir(go)
+    is_delayed.wait()
+    kill_guest()
+    os.waitid(os.P_PID, guest, os.WEXITED | os.WNOWAIT)
+    assert loky.get_reusable_executor(size, timeout=None) is executor
+    is_resized.set()
+    assert outcome() == expected
+
+
 def read_futures():
     """A program that has seen the error decides what follows, even after shutdown()."""
     for read in "result", "exception":
@@ -410,5 +447,5 @@ def loss_before_large_tasks():
 
 
 if __name__ == "__main__":
-    globals()[sys.argv[1]]()
+    globals()[sys.argv[1]](*sys.argv[2:])
     print("ok")
