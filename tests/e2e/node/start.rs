@@ -131,3 +131,17 @@ fn it_takes_guests_if_it_is_started_with_sigchld_ignored() {
         "#;
     scripts::playground(2, script);
 }
+
+#[test]
+fn a_node_that_came_back_while_mosd_was_not_running_no_longer_counts_as_down() {
+    let script = r#"
+        needs flock
+        cd $MOSIX_ROOT/etc/mosix/var; down=down-$(address 2)
+        kill $(<mosd.pid); until_ok flock -n mosd.pid true
+        : >$down
+        mosd -f &
+        until_ok test ! -e $down
+        kill $!; wait $!
+        "#;
+    scripts::playground(2, script);
+}
