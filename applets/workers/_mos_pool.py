@@ -120,8 +120,6 @@ class ThreadPoolAdapter:
 class PoolAdapter(ThreadPoolAdapter, Adapter):
     def __init__(self, pool: Any) -> None:
         self.tasks, self.results = pool._inqueue, pool._outqueue
-        # A subclass may have a queue of its own for the results, with neither lock nor writer.
-        self.results_lock = getattr(self.results, "_wlock", None) or NoLock()
         self.has_initializer = pool._initializer is not None
         self.recycles = bool(pool._maxtasksperchild)
         self.supervisor = Supervisor(self, pool._processes)
@@ -186,7 +184,8 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
 
     def put_unless_terminated(self, module: ModuleType, sentinel: None) -> None:
         """For the task handler. terminate() sends its own sentinel, and may kill a worker that has the lock."""
-        results, lock = self.results, self.results_lock
+        results = self.results
+        lock = getattr(results, "_wlock", None) or NoLock()
         while not lock.acquire(True, RECHECK_SECONDS):
             if vars(current_thread())["_state"] != module.RUN:
                 return
@@ -198,16 +197,25 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
             lock.release()
         results.put(sentinel)
 
+    def end_partial_result(self) -> None:
+        """SIGTERM may have killed a worker in the middle of a result. Otherwise the queue stays open."""
+        writer = getattr(self.results, "_writer", None)
+        have_exited = all(it.exitcode is not None for it in self.list)
+        is_waiting = self.is_receiving and not self.results._reader.poll()
+        if writer and have_exited and is_waiting:
+            writer.close()
+
     def terminate(self, terminate: Callable[..., None], *args: Any) -> None:
         supervisor, (task_handler, result_handler) = self.supervisor, args[7:9]
         # A callback may have called this.
         is_elsewhere = result_handler.ident != get_ident()
         self.ending_handler = result_handler if is_elsewhere else None
         supervisor.close()
-        writer = getattr(self.results, "_writer", None)
 
         def put_unless_lost(sentinel: None) -> None:
-            await_lock(self.results_lock, supervisor)
+            # Another kind of queue may not need its lock for this.
+            if has_known_format(self.results):
+                await_lock(self.results._wlock, supervisor)
             self.results.put(sentinel)
 
         def join_unless_lost(thread: Any) -> None:
@@ -215,10 +223,8 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
             type(thread).join(thread, JOIN_SECONDS)
             while thread.is_alive():
                 supervisor.check_workers()
-                have_exited = all(it.exitcode is not None for it in self.list)
-                if have_exited and not task_handler.is_alive() and writer:
-                    # SIGTERM may have killed a worker in the middle of a result.
-                    writer.close()
+                if not task_handler.is_alive():
+                    self.end_partial_result()
                 type(thread).join(thread, RECHECK_SECONDS)
 
         def join_and_dismiss(thread: Any) -> None:
@@ -270,7 +276,7 @@ class PoolAdapter(ThreadPoolAdapter, Adapter):
 
 
 def has_known_format(queue: object) -> bool:
-    """Returns whether the queue only pickles an item and sends it, with its lock held."""
+    """Returns whether put() only pickles and sends, with the lock held. A subclass of Pool may have any queue."""
     kind = type(queue)
     is_simple = kind.__name__ == "SimpleQueue" and kind.__module__ in LIBRARY_QUEUES
     return is_simple or kind.__module__ == "joblib.pool"

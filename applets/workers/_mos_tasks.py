@@ -62,6 +62,8 @@ def replaces_workers(pool: Adapter, method: str) -> bool:
     """Without --retry-tasks, a replacement must be what the library itself may start at any time."""
     if not (effects.retries_all or pool.has_transient_workers and method != "fork"):
         return False
+    if type(pool.results).__name__ != "SimpleQueue":  # A Queue sends from a thread.
+        return False
     modules = [type(it).__module__ for it in (pool.tasks, pool.results)]
     return not has_green_threads() and all(it.endswith(KNOWN_QUEUES) for it in modules)
 

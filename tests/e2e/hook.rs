@@ -95,7 +95,7 @@ fn the_programs_own_streams_are_unchanged() {
 
 #[test]
 fn a_pool_may_have_its_own_queue_for_results() {
-    run("unseen own_results");
+    run("unseen own_results reused_results results_from_thread");
 }
 
 #[test]

@@ -240,6 +240,45 @@ def own_results():
         assert result.get() == 2
 
 
+def reused_results():
+    """The program's queue is still open after terminate() has waited for a callback."""
+
+    def callback(_):
+        is_called.set()
+        while first._task_handler.is_alive() or worker.is_alive():
+            time.sleep(0.02)
+        time.sleep(0.2)
+
+    queue, is_called = FORK.SimpleQueue(), threading.Event()
+    with pool_with_results(lambda ctx: queue, 1) as first:
+        (worker,) = multiprocessing.active_children()
+        first.apply_async(int, callback=callback)
+        is_called.wait()
+    while not queue.empty():
+        queue.get()
+    with pool_with_results(lambda ctx: queue, 1) as second:
+        assert second.apply(abs, [-1]) == 1
+
+
+def results_from_thread():
+    """A callback terminates the pool while a worker's thread waits to send the rest of a result."""
+
+    def callback(_):
+        while not queue._reader.poll():
+            time.sleep(0.02)
+        pool.terminate()
+        has_terminated.set()
+
+    queue, has_terminated = FORK.Queue(), threading.Event()
+    queue.cancel_join_thread()
+    pool = pool_with_results(lambda ctx: queue, 1)
+    (worker,) = multiprocessing.active_children()
+    assert pool.apply(os.getpid) == pool.apply(os.getpid) == worker.pid
+    pool.apply_async(int, callback=callback)
+    pool.apply_async(bytes, [8 << 20])
+    has_terminated.wait()
+
+
 def exit_within_result(*_):
     results = multiprocessing.current_process()._args[1]
     os.write(results._writer.fileno(), (999).to_bytes(4, "big") + b"half")
