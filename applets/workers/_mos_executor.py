@@ -76,12 +76,12 @@ class ExecutorAdapter(Adapter):
         self.size = executor._max_workers
         # Whether tasks have failed because a worker has crashed by itself.
         self.has_crashed = False
-        is_python_38 = "_queue_management_thread" in self.state
-        if self.has_initializer and is_python_38:
+        self.is_python_38 = "_queue_management_thread" in self.state
+        if self.has_initializer and self.is_python_38:
             # In Python 3.8, complete() could not be called.
             self.supervisor.growth.allowed = self.size
         self.exit_check = None
-        if is_python_38:
+        if self.is_python_38:
             # After shutdown(wait=False), the manager may end before the workers, and is not awaited.
             # multiprocessing calls this at the exit, once it has joined them.
             self.exit_check = sys.modules["multiprocessing.util"].Finalize(
@@ -99,7 +99,15 @@ class ExecutorAdapter(Adapter):
         self.tasks.close = close_with_supervisor
 
     def starts_at_once(self, method: str) -> bool:
-        return method == "fork"
+        return method == "fork" or self.is_python_38
+
+    def demand(self) -> int:
+        """Returns how many workers the library would have started by now."""
+        supervisor = self.supervisor
+        if self.starts_all(supervisor.method):
+            return int(supervisor.growth.size)
+        earlier = len(self.processes) + len(supervisor.delayed)
+        return int(min(max(earlier, len(self.pending)), supervisor.growth.size))
 
     def workers(self) -> list[Any]:
         return list(self.processes.values())
@@ -130,9 +138,16 @@ class ExecutorAdapter(Adapter):
                 allowed = -1
                 while allowed != supervisor.growth.allowed:
                     allowed = supervisor.growth.allowed
-                    start(self.sized(allowed) if allowed < self.size else executor)
+                    if allowed < self.size:
+                        start(self.sized(allowed))
+                    elif self.starts_all(supervisor.method) or not supervisor.delayed:
+                        # Otherwise the manager is about to start the delayed workers.
+                        start(executor)
+                running = len(self.processes)
                 if self.starts_all(supervisor.method):
-                    supervisor.delay(max(allowed, len(self.processes)))
+                    supervisor.delay(self.demand() - max(allowed, running))
+                elif allowed < self.size or supervisor.delayed:
+                    supervisor.delay(self.demand() - running)
             finally:
                 supervisor.resume()
         if supervisor.launches != launches:
@@ -145,8 +160,8 @@ class ExecutorAdapter(Adapter):
                 self.adjust(self.sized(size))
 
     def fill_allowed(self) -> None:
-        with self.lock():
-            self.fill(self.supervisor.growth.allowed)
+        with self.lock(), self.starting:
+            self.fill(min(self.supervisor.growth.allowed, self.demand()))
 
     def fail(self) -> None:
         """Before Python 3.11.5, the queue's thread would wait for ever to write a large task."""

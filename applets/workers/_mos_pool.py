@@ -337,7 +337,7 @@ def create(pool: Any, init: Callable[[], None]) -> None:
             supervisor = PoolAdapter(pool).supervisor
             try:
                 pool._repopulate_pool()
-                supervisor.delay(len(pool._pool))
+                supervisor.delay(supervisor.growth.size - len(pool._pool))
                 pool._repopulate_pool()  # Their arguments may be unable to wait.
             except BaseException:
                 supervisor.finish()

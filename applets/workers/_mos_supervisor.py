@@ -163,8 +163,13 @@ class Supervisor:
                 state = self.delayed.popleft()
         if state:
             pool = self.pool
-            is_recycled = lost and pool.recycles
-            state.check_files(pool.starts_at_once(self.method) and not is_recycled)
+            # Otherwise the library might itself start a worker now, with the current streams.
+            is_fixed = pool.starts_at_once(self.method)
+            if lost:
+                is_fixed = is_fixed and not pool.recycles
+            else:
+                is_fixed = is_fixed or not pool.recycles
+            state.check_files(is_fixed)
             if self.method in ("spawn", "forkserver"):
                 starting.data["mos_environment"] = state.environment
             else:
@@ -175,13 +180,13 @@ class Supervisor:
             process._args = Arguments(process, state.snapshot)
         return state
 
-    def delay(self, running: int) -> None:
-        """Call when the library would have all of its workers, but the pool has only this many."""
-        missing, environment = max(self.growth.size - running, 0), None
-        while len(self.delayed) > missing:
+    def delay(self, missing: int) -> None:
+        """Call when the library would have this many more workers than the pool has."""
+        environment = None
+        while len(self.delayed) > max(missing, 0):
             self.delayed.pop()
         while len(self.delayed) < missing and self.source and not self.is_closed:
-            environment = environment or Environment(self.method)
+            environment = environment or self.current_environment()
             state = StartState(self.source, environment)
             self.delayed.append(state)
             can_wait = not state.snapshot or state.snapshot.can_wait
@@ -189,12 +194,19 @@ class Supervisor:
                 self.growth.allowed = self.growth.size
                 return
 
+    def current_environment(self) -> Environment:
+        """Delayed workers share one for as long as it is unchanged."""
+        current = Environment(self.method)
+        last = self.delayed[-1].environment if self.delayed else current
+        return last if vars(last) == vars(current) else current
+
     def forget_exited(self, remaining: int) -> None:
-        """loky's workers exit when they are idle, and the delayed ones would have done so too."""
         with self.lock:
             if remaining + len(self.vacancies) < self.started:
                 self.started = remaining
-                self.delayed.clear()
+                # loky's workers exit when they are idle, and the delayed ones would have done so too.
+                if self.pool.has_transient_workers:
+                    self.delayed.clear()
 
     def connect(
         self, process: Any, lost: Worker | None, template: Template | None
@@ -242,6 +254,7 @@ class Supervisor:
                 f"a pool of process {os.getpid()} cannot start all of its workers: {error}"
             )
             self.growth.size = self.growth.allowed = self.started
+            self.delayed.clear()
             self.resume()
 
     def check_growth(self, finished: int, unfinished: int) -> None:

@@ -139,6 +139,11 @@ fn late_workers_end_if_the_program_has_killed_the_others() {
 }
 
 #[test]
+fn a_late_worker_of_a_spawning_executor_gets_the_state_of_its_submit() {
+    run("nested with_later_changes with_recycled_worker with_two_tasks");
+}
+
+#[test]
 fn joblib_renews_or_enlarges_its_pool_as_on_all_cpus() {
     run("calls renewed after_timeout");
 }

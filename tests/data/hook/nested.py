@@ -1,15 +1,16 @@
-"""nested.py CASE... kills processes of nested pools that have yet to grow. It needs one home CPU."""
+"""nested.py CASE... checks nested pools that have yet to grow. It needs one home CPU."""
 
 import multiprocessing
 import os
 import signal
 import sys
+import tempfile
 import time
 from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-FORK = multiprocessing.get_context("fork")
+FORK, SPAWN = map(multiprocessing.get_context, ["fork", "spawn"])
 MESSAGE = "the process that starts workers has ended"
 
 
@@ -101,9 +102,60 @@ def with_terminated_workers():
     return first.exitcode == -signal.SIGTERM and not multiprocessing.active_children()
 
 
-with ProcessPoolExecutor(1, FORK) as outer:
-    for case in sys.argv[1:]:
-        # Before Python 3.9, an executor with an initializer starts all workers at once.
-        if sys.version_info >= (3, 9) or case in ("with_pool", "with_executor"):
-            assert outer.submit(globals()[case]).result(), case
-print("ok")
+def keep(settings):
+    os.environ["ARGUMENT"] = settings["phase"]
+
+
+def report_phase(directory, name):
+    """Needs a second worker, if it has a name."""
+    seen = os.path.basename(os.getcwd()), os.environ["PHASE"], os.environ["ARGUMENT"]
+    if name:
+        os.chdir(directory)
+        meet(name)
+    return seen
+
+
+def check_phase(names, **options):
+    """Natively, both workers start in submit(), and no other starts before their tasks."""
+
+    def enter(phase):
+        os.makedirs(f"{directory}/{phase}")
+        os.chdir(f"{directory}/{phase}")
+        os.environ["PHASE"] = settings["phase"] = phase
+
+    top, directory, settings = os.getcwd(), tempfile.mkdtemp(dir=os.getcwd()), {}
+    enter("before")
+    with ProcessPoolExecutor(None, SPAWN, keep, [settings], **options) as executor:
+        futures = [executor.submit(report_phase, directory, it) for it in names]
+        enter("after")
+        seen = [it.result() for it in futures]
+    os.chdir(top)
+    assert seen == [("before",) * 3] * 2, seen
+    return True
+
+
+def with_later_changes():
+    return check_phase(["one", "other"])
+
+
+def with_recycled_worker():
+    return sys.version_info < (3, 11) or check_phase(["", ""], max_tasks_per_child=1)
+
+
+def with_two_tasks():
+    """A third worker would not exist natively, and would inherit a later state."""
+    for name in "one", "other":
+        with suppress(FileNotFoundError):
+            os.remove(name)
+    with ProcessPoolExecutor(None, SPAWN) as executor:
+        list(executor.map(meet, ["one", "other"]))
+        return len(executor._processes) == 2
+
+
+if __name__ == "__main__":
+    with ProcessPoolExecutor(1, FORK) as outer:
+        for case in sys.argv[1:]:
+            # Before Python 3.9, an executor with an initializer starts all workers at once.
+            if sys.version_info >= (3, 9) or case in ("with_pool", "with_executor"):
+                assert outer.submit(globals()[case]).result(), case
+    print("ok")
