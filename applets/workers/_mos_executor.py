@@ -143,11 +143,13 @@ class ExecutorAdapter(Adapter):
                     elif self.starts_all(supervisor.method) or not supervisor.delayed:
                         # Otherwise the manager is about to start the delayed workers.
                         start(executor)
-                running = len(self.processes)
                 if self.starts_all(supervisor.method):
-                    supervisor.delay(self.demand() - max(allowed, running))
+                    supervisor.delay(self.demand() - max(allowed, len(self.processes)))
                 elif allowed < self.size or supervisor.delayed:
-                    supervisor.delay(self.demand() - running)
+                    if allowed < self.size:
+                        # The library may count a worker that has exited as idle, and leave none.
+                        self.fill(min(allowed, self.demand()))
+                    supervisor.delay(self.demand() - len(self.processes))
             finally:
                 supervisor.resume()
         if supervisor.launches != launches:

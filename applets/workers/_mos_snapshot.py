@@ -7,6 +7,7 @@ import pickle
 import stat
 import sys
 from contextlib import suppress
+from io import BytesIO
 from weakref import ref
 
 from _mos_adapter import import_module, sibling
@@ -34,8 +35,11 @@ class Environment:
         # A fork server has its own.
         self.variables = dict(os.environ) if method != "forkserver" else None
 
-    def restore(self, own: Collection[str] = ()) -> None:
-        """Call in a later worker. Its pool has set the `own` variables for it."""
+    def restore(self, current: dict[str, str], own: Collection[str] = ()) -> None:
+        """Call in a later worker. Its pool has set the `own` variables for it.
+
+        `current` is its parent's os.environ, which lacks what was set through the C library.
+        """
         sys.path[:], sys.argv[:] = self.path, self.argv
         try:
             os.chdir(self.directory)
@@ -44,8 +48,12 @@ class Environment:
             os.rmdir(os.getcwd())
         if self.variables is not None:
             kept = {it: os.environ[it] for it in own if it in os.environ}
-            os.environ.clear()
-            os.environ.update(self.variables, **kept)
+            for name in current.keys() - self.variables.keys():
+                os.environ.pop(name, None)
+            changed = {
+                k: it for k, it in self.variables.items() if current.get(k) != it
+            }
+            os.environ.update(changed, **kept)
 
 
 class Fd(int):
@@ -65,6 +73,10 @@ def identity(fd: int) -> tuple[int, int, int]:
     return stat.S_IFMT(status.st_mode), status.st_dev, status.st_ino
 
 
+def is_from_library(kind: type) -> bool:
+    return any(str(it.__module__).startswith("multiprocess") for it in kind.__mro__)
+
+
 class Snapshot:
     """A pickled initializer and its arguments. While they are pickled, it stands in for a Popen."""
 
@@ -74,7 +86,7 @@ class Snapshot:
         self.fds: list[int] = []
         source.context.set_spawning_popen(self)
         try:
-            data = source.dumps(source.startup)
+            data, self.shared = source.dump()
         finally:
             source.context.set_spawning_popen(None)
         self.kept: Kept = source.keep(memoryview(bytes(data)))
@@ -128,7 +140,8 @@ class Source:
     def __init__(self, process: Any, method: str) -> None:
         self.method, self.startup = method, process._args[2:4]
         self.context = sibling(process, ".context")
-        self.dumps = sibling(process, ".reduction").ForkingPickler.dumps
+        self.pickler = sibling(process, ".reduction").ForkingPickler
+        self.dumps: Callable[[object], bytes] | None = None
         if method.startswith("loky"):
             base = next(
                 it for it in type(process).__mro__ if it.__name__ == "LokyProcess"
@@ -136,6 +149,18 @@ class Source:
             package = base.__module__.rpartition(".")[0]
             self.dumps = import_module(package + ".reduction").dumps
         self.last: Callable[[], Kept | None] = lambda: None
+
+    def dump(self) -> tuple[bytes, list[object]]:
+        """Also returns the locks and shared memory in the data, which last only while they are referenced."""
+        if self.dumps:
+            return self.dumps(self.startup), []
+        buffer = BytesIO()
+        pickler = self.pickler(buffer, None)
+        pickler.dump(self.startup)
+        objects = [it for _, it in pickler.memo.copy().values()]
+        kinds = {it for it in set(map(type, objects)) if is_from_library(it)}
+        shared = [it for it in objects if type(it) in kinds] if kinds else []
+        return buffer.getvalue(), shared
 
     def keep(self, data: memoryview) -> Kept:
         """Usually all workers get the same bytes, and share one copy."""

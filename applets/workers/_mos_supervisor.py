@@ -130,6 +130,8 @@ class Supervisor:
         finally:
             if worker:
                 vars(process).pop("_mos_channel").close()
+        if state and state.snapshot:  # The worker has yet to open these.
+            process._mos_shared = state.snapshot.shared
         with self.lock:
             self.started += is_first
             self.launches += 1
@@ -159,19 +161,17 @@ class Supervisor:
         """
         with self.lock:
             state = lost.state if lost else None
-            if is_first and self.delayed:
+            # If the library starts workers for tasks, a delayed one comes before a recycled one.
+            is_due = is_first or not (lost or self.pool.starts_all(self.method))
+            if is_due and self.delayed:
                 state = self.delayed.popleft()
         if state:
             pool = self.pool
-            # Otherwise the library might itself start a worker now, with the current streams.
-            is_fixed = pool.starts_at_once(self.method)
-            if lost:
-                is_fixed = is_fixed and not pool.recycles
-            else:
-                is_fixed = is_fixed or not pool.recycles
-            state.check_files(is_fixed)
+            is_recycled = lost and pool.recycles
+            state.check_files(pool.starts_at_once(self.method) and not is_recycled)
             if self.method in ("spawn", "forkserver"):
                 starting.data["mos_environment"] = state.environment
+                starting.data["mos_current_variables"] = dict(os.environ)
             else:
                 process._mos_environment = state.environment
         elif self.policy and self.source:

@@ -144,6 +144,11 @@ fn a_late_worker_of_a_spawning_executor_gets_the_state_of_its_submit() {
 }
 
 #[test]
+fn an_executor_that_has_yet_to_grow_replaces_its_recycled_worker() {
+    run("nested with_stale_idle_count");
+}
+
+#[test]
 fn joblib_renews_or_enlarges_its_pool_as_on_all_cpus() {
     run("calls renewed after_timeout");
 }

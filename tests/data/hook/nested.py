@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 FORK, SPAWN = map(multiprocessing.get_context, ["fork", "spawn"])
+CAN_RECYCLE = sys.version_info >= (3, 11)
 MESSAGE = "the process that starts workers has ended"
 
 
@@ -103,12 +104,14 @@ def with_terminated_workers():
 
 
 def keep(settings):
-    os.environ["ARGUMENT"] = settings["phase"]
+    with settings["lock"]:
+        os.environ["ARGUMENT"] = settings["phase"]
 
 
 def report_phase(directory, name):
     """Needs a second worker, if it has a name."""
-    seen = os.path.basename(os.getcwd()), os.environ["PHASE"], os.environ["ARGUMENT"]
+    variables = map(os.getenv, ["PHASE", "ARGUMENT", "FROM_C"])
+    seen = os.path.basename(os.getcwd()), *variables
     if name:
         os.chdir(directory)
         meet(name)
@@ -122,15 +125,24 @@ def check_phase(names, **options):
         os.makedirs(f"{directory}/{phase}")
         os.chdir(f"{directory}/{phase}")
         os.environ["PHASE"] = settings["phase"] = phase
+        locks.append(settings.get("lock"))
+        settings["lock"] = SPAWN.Lock()
 
     top, directory, settings = os.getcwd(), tempfile.mkdtemp(dir=os.getcwd()), {}
+    locks = []
+    os.putenv("FROM_C", "before")
     enter("before")
     with ProcessPoolExecutor(None, SPAWN, keep, [settings], **options) as executor:
         futures = [executor.submit(report_phase, directory, it) for it in names]
         enter("after")
+        if names[0]:
+            # Once the first worker has opened the earlier lock, only the hook refers to it.
+            while not os.path.exists(f"{directory}/{names[0]}"):
+                time.sleep(0.02)
+            locks.clear()
         seen = [it.result() for it in futures]
     os.chdir(top)
-    assert seen == [("before",) * 3] * 2, seen
+    assert seen == [("before",) * 4] * 2, seen
     return True
 
 
@@ -139,7 +151,18 @@ def with_later_changes():
 
 
 def with_recycled_worker():
-    return sys.version_info < (3, 11) or check_phase(["", ""], max_tasks_per_child=1)
+    with without_growth():
+        return not CAN_RECYCLE or check_phase(["", ""], max_tasks_per_child=1)
+
+
+def with_stale_idle_count():
+    """The library does not replace a recycled worker while it counts one as idle."""
+    if not CAN_RECYCLE:
+        return True
+    executor = ProcessPoolExecutor(None, SPAWN, max_tasks_per_child=2)
+    with executor, without_growth():
+        futures = [executor.submit(abs, -it) for it in range(3)]
+        return [it.result() for it in futures] == [0, 1, 2]
 
 
 def with_two_tasks():
