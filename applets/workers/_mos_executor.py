@@ -99,6 +99,9 @@ class ExecutorAdapter(Adapter):
         self.tasks.close = close_with_supervisor
 
     def starts_at_once(self, method: str) -> bool:
+        return method == "fork"
+
+    def starts_all(self, method: str) -> bool:
         return method == "fork" or self.is_python_38
 
     def demand(self) -> int:

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
 # Larger arguments are kept in a file.
 MAX_KEPT = 1 << 20
+# What these classes of multiprocessing refer to ends with the last reference, even if a pickle names it.
+SHARED = {"BaseProxy", "BufferWrapper", "SemLock"}
 # In a worker, the fds that it has been given.
 received: list[Any] = []
 
@@ -71,10 +73,6 @@ def unpickle(queues: Any, data: bytes, fds: list[Any], rest: Any) -> tuple[Any, 
 def identity(fd: int) -> tuple[int, int, int]:
     status = os.fstat(fd)
     return stat.S_IFMT(status.st_mode), status.st_dev, status.st_ino
-
-
-def is_from_library(kind: type) -> bool:
-    return any(str(it.__module__).startswith("multiprocess") for it in kind.__mro__)
 
 
 class Snapshot:
@@ -151,15 +149,25 @@ class Source:
         self.last: Callable[[], Kept | None] = lambda: None
 
     def dump(self) -> tuple[bytes, list[object]]:
-        """Also returns the locks and shared memory in the data, which last only while they are referenced."""
+        """Also returns the objects in the data that must outlive it."""
         if self.dumps:
             return self.dumps(self.startup), []
         buffer = BytesIO()
         pickler = self.pickler(buffer, None)
+        override = getattr(pickler, "reducer_override", None)
+        shared: list[object] = []
+        is_shared: dict[int, bool] = {}
+
+        def collect(item: object) -> object:
+            kind = type(item)
+            if id(kind) not in is_shared:
+                is_shared[id(kind)] = any(it.__name__ in SHARED for it in kind.__mro__)
+            if is_shared[id(kind)]:
+                shared.append(item)
+            return override(item) if override else NotImplemented
+
+        pickler.reducer_override = collect
         pickler.dump(self.startup)
-        objects = [it for _, it in pickler.memo.copy().values()]
-        kinds = {it for it in set(map(type, objects)) if is_from_library(it)}
-        shared = [it for it in objects if type(it) in kinds] if kinds else []
         return buffer.getvalue(), shared
 
     def keep(self, data: memoryview) -> Kept:

@@ -41,7 +41,7 @@ fn by_default_the_library_starts_its_workers_unaided() {
 
 #[test]
 fn no_file_stays_open_that_the_workers_have_closed() {
-    run("unseen closed_pipes released_lock no_fd_remains");
+    run("unseen closed_pipes dropped_pipe released_lock no_fd_remains");
 }
 
 #[test]

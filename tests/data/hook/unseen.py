@@ -131,6 +131,18 @@ def print_through_proxy(text):
     return vars(sys.stdout).pop("target").getvalue(), sys.stderr.getvalue()
 
 
+def close_end(ends):
+    ends[0].close()
+
+
+def dropped_pipe():
+    """The program drops its copy of a pipe end in initargs, and does not close it."""
+    reader, *ends = multiprocessing.Pipe(False)
+    with multiprocessing.get_context("spawn").Pool(1, close_end, [ends]):
+        ends.clear()
+        assert reader.poll(None)
+
+
 def own_streams():
     Proxy.target = io.StringIO()
     with contextlib.redirect_stdout(Proxy()), contextlib.redirect_stderr(Tagger()):
