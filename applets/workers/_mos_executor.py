@@ -138,25 +138,35 @@ class ExecutorAdapter(Adapter):
                 supervisor.growth = growth.of_processes(size)
             supervisor.forget_exited(len(self.processes))
             try:
-                allowed = -1
-                while allowed != supervisor.growth.allowed:
-                    allowed = supervisor.growth.allowed
-                    if allowed < self.size:
-                        start(self.sized(allowed))
-                    elif self.starts_all(supervisor.method) or not supervisor.delayed:
-                        # Otherwise the manager is about to start the delayed workers.
-                        start(executor)
+                allowed = self.start_by_library(executor, start)
                 if self.starts_all(supervisor.method):
                     supervisor.delay(self.demand() - max(allowed, len(self.processes)))
-                elif allowed < self.size or supervisor.delayed:
-                    if allowed < self.size:
-                        # The library may count a worker that has exited as idle, and leave none.
-                        self.fill(min(allowed, self.demand()))
-                    supervisor.delay(self.demand() - len(self.processes))
+                else:
+                    self.cover_demand(is_limited=allowed < self.size)
             finally:
                 supervisor.resume()
         if supervisor.launches != launches:
             wake_manager(executor)
+
+    def start_by_library(self, executor: Any, start: Callable[[Any], None]) -> int:
+        """Returns how many workers were allowed. The first worker may raise that number."""
+        supervisor, allowed = self.supervisor, -1
+        while allowed != supervisor.growth.allowed:
+            allowed = supervisor.growth.allowed
+            if allowed < self.size:
+                start(self.sized(allowed))
+            elif self.starts_all(supervisor.method) or not supervisor.delayed:
+                # Otherwise the manager is about to start the delayed workers.
+                start(executor)
+        return allowed
+
+    def cover_demand(self, is_limited: bool) -> None:
+        """For an executor that starts workers for tasks: each that is missing is started or delayed."""
+        if is_limited:
+            # The library may count a worker that has exited as idle, and leave none.
+            self.fill_allowed()
+        if is_limited or self.supervisor.delayed:
+            self.supervisor.delay(self.demand() - len(self.processes))
 
     def fill(self, size: int) -> None:
         """Call with lock()."""
