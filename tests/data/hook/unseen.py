@@ -228,23 +228,37 @@ def killed_with_own_lock():
     killed_with_lock(functools.partial(pool_with_results, Results))
 
 
-def own_results():
-    """The callback outlasts the worker, so terminate() must wait for the result handler."""
+def terminate_during_callback(pool):
+    """The callback outlasts the worker and the first, brief join() of the hook. Returns its result."""
+
+    def join(thread, timeout=None):
+        if thread is pool._result_handler:
+            while worker.is_alive():
+                time.sleep(0.02)
+            timeouts.append(timeout)
+            if timeout is None or len(timeouts) > 1:
+                is_awaited.set()
+        original(thread, timeout)
 
     def callback(_):
         is_called.set()
-        while pool._task_handler.is_alive() or worker.is_alive():
-            time.sleep(0.02)
-        time.sleep(0.2)
+        is_awaited.wait()
 
+    is_called, is_awaited, timeouts = threading.Event(), threading.Event(), []
+    (worker,) = multiprocessing.active_children()
+    result = pool.apply_async(int, callback=callback)
+    is_called.wait()
+    original, threading.Thread.join = threading.Thread.join, join
+    pool.terminate()
+    threading.Thread.join = original
+    return result
+
+
+def own_results():
     for kind in Results, Channel:
-        is_called = threading.Event()
-        with pool_with_results(kind, 1) as pool:
-            (worker,) = multiprocessing.active_children()
-            assert pool.apply(abs, [-1]) == 1
-            result = pool.apply_async(int, callback=callback)
-            is_called.wait()
-        assert result.ready()
+        pool = pool_with_results(kind, 1)
+        assert pool.apply(abs, [-1]) == 1
+        assert terminate_during_callback(pool).ready()
         pool = pool_with_results(kind, 1)
         result = pool.apply_async(abs, [-2])
         pool.close()
@@ -254,18 +268,8 @@ def own_results():
 
 def reused_results():
     """The program's queue is still open after terminate() has waited for a callback."""
-
-    def callback(_):
-        is_called.set()
-        while first._task_handler.is_alive() or worker.is_alive():
-            time.sleep(0.02)
-        time.sleep(0.2)
-
-    queue, is_called = FORK.SimpleQueue(), threading.Event()
-    with pool_with_results(lambda ctx: queue, 1) as first:
-        (worker,) = multiprocessing.active_children()
-        first.apply_async(int, callback=callback)
-        is_called.wait()
+    queue = FORK.SimpleQueue()
+    terminate_during_callback(pool_with_results(lambda ctx: queue, 1))
     while not queue.empty():
         queue.get()
     with pool_with_results(lambda ctx: queue, 1) as second:
