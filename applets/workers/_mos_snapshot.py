@@ -27,6 +27,22 @@ SHARED = {"BaseProxy", "BufferWrapper", "SemLock"}
 received: list[Any] = []
 
 
+def spawned_variables() -> dict[str, str]:
+    """Unlike os.environ, these include what was set through the C library."""
+    try:
+        ctypes = hook.standard("ctypes")
+        array = ctypes.POINTER(ctypes.c_char_p).in_dll(ctypes.CDLL(None), "environ")
+        # No other thread of Python runs during this call.
+        entries = list(iter(iter(array).__next__, None))
+    except (AttributeError, ImportError, OSError, ValueError):
+        return dict(os.environ)
+    pairs = (it.split(b"=", 1) for it in reversed(entries) if it.find(b"=") > 0)
+    variables = {name: value for name, value in pairs}
+    if threads := sys.modules.get("_mos_threads"):
+        threads.remove_limits(variables)
+    return {os.fsdecode(name): os.fsdecode(it) for name, it in variables.items()}
+
+
 class Environment:
     """What a worker that is started now inherits, apart from memory and fds."""
 
@@ -34,13 +50,17 @@ class Environment:
         self.path, self.argv, self.directory = sys.path[:], sys.argv[:], "."
         with suppress(OSError):
             self.directory = os.getcwd()
-        # A fork server has its own.
-        self.variables = dict(os.environ) if method != "forkserver" else None
+        self.variables: dict[str, str] | None = None
+        if method == "spawn":
+            self.variables = spawned_variables()
+        elif method != "forkserver":  # A fork server has its own.
+            self.variables = dict(os.environ)
 
     def restore(self, current: dict[str, str], own: Collection[str] = ()) -> None:
         """Call in a later worker. Its pool has set the `own` variables for it.
 
-        `current` is its parent's os.environ, which lacks what was set through the C library.
+        It was started with the `current` variables. Only those that differ from the saved ones are
+        restored, since its own startup code may have set others.
         """
         sys.path[:], sys.argv[:] = self.path, self.argv
         try:

@@ -153,6 +153,14 @@ def put_variable(
             original(REQUESTED + name, value)
 
 
+def remove_limits(variables: "dict[bytes, bytes]") -> None:
+    """Turns the C library's variables into those that the program has set."""
+    for name in VARIABLES:
+        requested = variables.pop(REQUESTED + name, None)
+        if requested and variables.get(name) == values.get(name, (b"", b""))[1]:
+            variables[name] = requested
+
+
 def patch_os(module: "ModuleType") -> None:
     """Only the C library gets the limited values. The program may use os.environ as a count."""
     counts.replace(module, "putenv", put_variable)

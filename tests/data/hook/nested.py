@@ -11,7 +11,13 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 FORK, SPAWN = map(multiprocessing.get_context, ["fork", "spawn"])
-CAN_RECYCLE = sys.version_info >= (3, 11)
+# Before Python 3.9, an executor with an initializer starts all workers at once.
+OLDEST = {
+    "with_pool": (3, 8),
+    "with_executor": (3, 8),
+    "with_recycled_worker": (3, 11),
+    "with_stale_idle_count": (3, 11),
+}
 MESSAGE = "the process that starts workers has ended"
 
 
@@ -110,7 +116,7 @@ def keep(settings):
 
 def report_phase(directory, name):
     """Needs a second worker, if it has a name."""
-    variables = map(os.getenv, ["PHASE", "ARGUMENT", "FROM_C"])
+    variables = map(os.getenv, ["PHASE", "ARGUMENT", "FROM_C", "ONLY_after"])
     seen = os.path.basename(os.getcwd()), *variables
     if name:
         os.chdir(directory)
@@ -125,12 +131,14 @@ def check_phase(names, **options):
         os.makedirs(f"{directory}/{phase}")
         os.chdir(f"{directory}/{phase}")
         os.environ["PHASE"] = settings["phase"] = phase
+        os.putenv("FROM_C", phase)
+        os.putenv(f"ONLY_{phase}", phase)
         locks.append(settings.get("lock"))
         settings["lock"] = SPAWN.Lock()
 
     top, directory, settings = os.getcwd(), tempfile.mkdtemp(dir=os.getcwd()), {}
     locks = []
-    os.putenv("FROM_C", "before")
+    os.unsetenv("ONLY_after")
     enter("before")
     with ProcessPoolExecutor(None, SPAWN, keep, [settings], **options) as executor:
         futures = [executor.submit(report_phase, directory, it) for it in names]
@@ -142,7 +150,7 @@ def check_phase(names, **options):
             locks.clear()
         seen = [it.result() for it in futures]
     os.chdir(top)
-    assert seen == [("before",) * 4] * 2, seen
+    assert seen == [("before",) * 4 + (None,)] * 2, seen
     return True
 
 
@@ -152,13 +160,11 @@ def with_later_changes():
 
 def with_recycled_worker():
     with without_growth():
-        return not CAN_RECYCLE or check_phase(["", ""], max_tasks_per_child=1)
+        return check_phase(["", ""], max_tasks_per_child=1)
 
 
 def with_stale_idle_count():
     """The library does not replace a recycled worker while it counts one as idle."""
-    if not CAN_RECYCLE:
-        return True
     executor = ProcessPoolExecutor(None, SPAWN, max_tasks_per_child=2)
     with executor, without_growth():
         futures = [executor.submit(abs, -it) for it in range(3)]
@@ -178,7 +184,8 @@ def with_two_tasks():
 if __name__ == "__main__":
     with ProcessPoolExecutor(1, FORK) as outer:
         for case in sys.argv[1:]:
-            # Before Python 3.9, an executor with an initializer starts all workers at once.
-            if sys.version_info >= (3, 9) or case in ("with_pool", "with_executor"):
+            if sys.version_info >= OLDEST.get(case, (3, 9)):
                 assert outer.submit(globals()[case]).result(), case
+            else:
+                print(f"skipped: {case} needs a later Python", file=sys.stderr)
     print("ok")
