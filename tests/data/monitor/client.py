@@ -3,6 +3,7 @@
 import http.client
 import json
 import os
+import re
 import signal
 import subprocess
 import time
@@ -39,6 +40,12 @@ def until(what, condition):
 
 def run(*command):
     return subprocess.check_output([str(word) for word in command], text=True)
+
+
+def printed_view(pid):
+    """One job's part of mosmon --jobs, which shows all jobs on the machine."""
+    parts = re.split(r"^(?=Job \d)", run("mosmon", "--jobs"), flags=re.MULTILINE)
+    return "".join(it for it in parts if it.startswith(f"Job {pid} "))
 
 
 def etc(node):

@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 from browser import Browser
-from client import get, until
+from client import get, printed_view, until
 
 JOB = """
 import concurrent.futures, multiprocessing, subprocess, sys
@@ -56,7 +56,7 @@ with subprocess.Popen(command, stdin=subprocess.PIPE) as job:
     until("a complete view", is_complete)
     assert view()["tasks"] == 312, view()
     until("a timeline", lambda: has_timeline(view()["lanes"]))
-    text = subprocess.check_output(["mosmon", "--jobs"], text=True)
+    text = printed_view(job.pid)
     for pattern in (
         rf"Job {job.pid} \(python.*CPUs busy, 312 tasks finished",
         r"\(home\) .* MB ",

@@ -4,13 +4,18 @@ import os
 import subprocess
 from pathlib import Path
 
-from client import api, get, until
+from client import api, get, printed_view, until
+
+
+def is_shown():
+    return any((it["pid"], it["command"]) == (job.pid, "sh") for it in api("jobs"))
+
 
 Path("secret.sh").write_text("read line")
 os.chmod("secret.sh", 0o644)
 user = ["setpriv", "--reuid=4711", "--regid=4711", "--clear-groups"]
 command = [*user, "mosrun", "--workers=1", "sh", "secret.sh"]
-with subprocess.Popen(command, stdin=subprocess.PIPE):
-    until("the job", lambda: any(it["command"] == "sh" for it in api("jobs")))
+with subprocess.Popen(command, stdin=subprocess.PIPE) as job:
+    until("the job", is_shown)
     assert "secret" not in get("/api/jobs")
-    assert "(secret.sh)" in subprocess.check_output(["mosmon", "--jobs"], text=True)
+    assert "(secret.sh)" in printed_view(job.pid)

@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from client import get, until
+from client import get, printed_view, until
 
 # A task returns once the file that it names exists. The job goes on after each line of input.
 JOB = """
@@ -99,7 +99,7 @@ with subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0) as job:
         expect(None, 200)
         assert view()["seconds_left"] is None, view()
         until("a total in the report", lambda: report().get("total_tasks") == 200)
-        text = subprocess.check_output(["mosmon", "--jobs"], text=True)
+        text = printed_view(job.pid)
         assert re.search(r"busy, 0 of 200 tasks finished, 0.0/s\n", text), text
         assert f"Job {job.pid} (job.py): " in text and "secret" not in text, text
         Path("a").touch()
