@@ -141,7 +141,7 @@ def patch_process(cls: "Any") -> None:
     def bootstrap_where_placed(self: "Any", *args: object, **kwargs: object) -> object:
         if "_mos_environment" in vars(self):
             own = getattr(self, "env", None) or ()
-            self._mos_environment.restore(dict(os.environ), own)
+            self._mos_environment.restore(own)
         if hook.job_count and task_queue(self):
             os.environ["MOS_IN_WORKER"] = "1"
         if "_mos_template" in vars(self):
@@ -175,7 +175,7 @@ def patch_spawn(module: "Any") -> None:
     def announce_and_prepare(data: "dict[str, Any]") -> None:
         hook.announce(data.get("mos_role") or hook.CHILD)
         if "mos_environment" in data:
-            data["mos_environment"].restore(data["mos_current_variables"])
+            data["mos_environment"].restore()
             path = [it or data.get("orig_dir", it) for it in sys.path]
             data.update(dir=".", sys_argv=sys.argv, sys_path=path)
         enter_pool(data.get("mos_workers"))

@@ -79,6 +79,16 @@ def patch_context(module: "ModuleType") -> None:
         module.BaseContext.cpu_count = counts.cpu_count
 
 
+def hook_variables(path: str) -> "dict[str, str]":
+    """What a new interpreter needs for the hook, given the program's PYTHONPATH."""
+    needed = {"MOS_WORKERS": str(counts.count)}
+    if counts.is_local:
+        needed["MOS_LOCAL_COUNTS"] = "1"
+    if path.split(":")[0] != DIRECTORY:
+        needed["PYTHONPATH"] = DIRECTORY + (":" + path if path else "")
+    return needed
+
+
 def patch_popen(module: "ModuleType") -> None:
     """A new interpreter needs the hook too, even if the program has replaced its environment."""
     from _thread import RLock
@@ -89,12 +99,7 @@ def patch_popen(module: "ModuleType") -> None:
     def launch_with_hook(self: object, process: object) -> object:
         # A forked child must not wait for a thread of its parent.
         with locks.setdefault(os.getpid(), RLock()):
-            path = os.environ.get("PYTHONPATH", "")
-            needed = {"MOS_WORKERS": str(counts.count)}
-            if counts.is_local:
-                needed["MOS_LOCAL_COUNTS"] = "1"
-            if path.split(":")[0] != DIRECTORY:
-                needed["PYTHONPATH"] = DIRECTORY + (":" + path if path else "")
+            needed = hook_variables(os.environ.get("PYTHONPATH", ""))
             saved = {name: os.environ.get(name) for name in needed}
             if saved != needed:
                 os.environ.update(needed)

@@ -27,20 +27,33 @@ SHARED = {"BaseProxy", "BufferWrapper", "SemLock"}
 received: list[Any] = []
 
 
-def spawned_variables() -> dict[str, str]:
-    """Unlike os.environ, these include what was set through the C library."""
-    try:
-        ctypes = hook.standard("ctypes")
-        array = ctypes.POINTER(ctypes.c_char_p).in_dll(ctypes.CDLL(None), "environ")
-        # No other thread of Python runs during this call.
-        entries = list(iter(iter(array).__next__, None))
-    except (AttributeError, ImportError, OSError, ValueError):
-        return dict(os.environ)
+def parse_variables(entries: list[bytes]) -> dict[str, str]:
+    """Returns what a new interpreter with this environment finds in os.environ."""
     pairs = (it.split(b"=", 1) for it in reversed(entries) if it.find(b"=") > 0)
     variables = {name: value for name, value in pairs}
     if threads := sys.modules.get("_mos_threads"):
         threads.remove_limits(variables)
     return {os.fsdecode(name): os.fsdecode(it) for name, it in variables.items()}
+
+
+def spawned_variables() -> dict[str, str]:
+    """Unlike os.environ, these include what was set through the C library."""
+    variables = dict(os.environ)
+    with suppress(Exception):  # An audit hook may refuse ctypes with any error.
+        ctypes = hook.standard("ctypes")
+        array = ctypes.POINTER(ctypes.c_char_p).in_dll(ctypes.CDLL(None), "environ")
+        # No other thread of Python runs while the list is made.
+        variables = parse_variables(list(iter(iter(array).__next__, None)))
+    if sizes := sys.modules.get("_mos_sizes"):
+        variables.update(sizes.hook_variables(variables.get("PYTHONPATH", "")))
+    return variables
+
+
+def initial_variables() -> dict[str, str]:
+    """Those with which this process was spawned, before any startup code has changed them."""
+    with suppress(OSError), open("/proc/self/environ", "rb") as file:
+        return parse_variables(file.read().split(b"\0"))
+    return dict(os.environ)
 
 
 class Environment:
@@ -50,18 +63,15 @@ class Environment:
         self.path, self.argv, self.directory = sys.path[:], sys.argv[:], "."
         with suppress(OSError):
             self.directory = os.getcwd()
+        self.method = method
         self.variables: dict[str, str] | None = None
         if method == "spawn":
             self.variables = spawned_variables()
         elif method != "forkserver":  # A fork server has its own.
             self.variables = dict(os.environ)
 
-    def restore(self, current: dict[str, str], own: Collection[str] = ()) -> None:
-        """Call in a later worker. Its pool has set the `own` variables for it.
-
-        It was started with the `current` variables. Only those that differ from the saved ones are
-        restored, since its own startup code may have set others.
-        """
+    def restore(self, own: Collection[str] = ()) -> None:
+        """Call in a later worker. Its pool has set the `own` variables for it."""
         sys.path[:], sys.argv[:] = self.path, self.argv
         try:
             os.chdir(self.directory)
@@ -69,6 +79,8 @@ class Environment:
             os.chdir(hook.standard("tempfile").mkdtemp())
             os.rmdir(os.getcwd())
         if self.variables is not None:
+            is_spawned = self.method == "spawn"
+            current = initial_variables() if is_spawned else dict(os.environ)
             kept = {it: os.environ[it] for it in own if it in os.environ}
             for name in current.keys() - self.variables.keys():
                 os.environ.pop(name, None)

@@ -19,7 +19,7 @@ import _mos_warden as warden
 from _mos_adapter import Adapter, has_green_threads, sibling
 from _mos_broker import Broker, Worker
 from _mos_process import hook, starting
-from _mos_snapshot import Arguments, Environment, Source, StartState, spawned_variables
+from _mos_snapshot import Arguments, Environment, Source, StartState
 from _mos_tasks import Policy, replaces_workers
 from _mos_template import Template, TemplateEndedError
 
@@ -171,8 +171,6 @@ class Supervisor:
             state.check_files(pool.starts_at_once(self.method) and not is_recycled)
             if self.method in ("spawn", "forkserver"):
                 starting.data["mos_environment"] = state.environment
-                current = spawned_variables() if self.method == "spawn" else {}
-                starting.data["mos_current_variables"] = current
             else:
                 process._mos_environment = state.environment
         elif self.policy and self.source:

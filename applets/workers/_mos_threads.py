@@ -157,7 +157,7 @@ def remove_limits(variables: "dict[bytes, bytes]") -> None:
     """Turns the C library's variables into those that the program has set."""
     for name in VARIABLES:
         requested = variables.pop(REQUESTED + name, None)
-        if requested and variables.get(name) == values.get(name, (b"", b""))[1]:
+        if requested and variables.get(name) == limit_text(requested, limit_to_home):
             variables[name] = requested
 
 

@@ -144,6 +144,16 @@ fn a_late_worker_of_a_spawning_executor_gets_the_state_of_its_submit() {
 }
 
 #[test]
+fn a_late_worker_gets_no_variable_that_was_changed_while_it_was_spawned() {
+    run("nested with_change_during_spawn");
+}
+
+#[test]
+fn a_spawning_pool_grows_although_an_audit_hook_refuses_ctypes() {
+    run("nested with_refused_ctypes");
+}
+
+#[test]
 fn an_executor_that_has_yet_to_grow_replaces_its_recycled_worker() {
     run("nested with_stale_idle_count");
 }

@@ -9,6 +9,7 @@ import time
 from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from unittest.mock import patch
 
 FORK, SPAWN = map(multiprocessing.get_context, ["fork", "spawn"])
 # Before Python 3.9, an executor with an initializer starts all workers at once.
@@ -171,11 +172,49 @@ def with_stale_idle_count():
         return [it.result() for it in futures] == [0, 1, 2]
 
 
-def with_two_tasks():
-    """A third worker would not exist natively, and would inherit a later state."""
+def forget_meeting():
     for name in "one", "other":
         with suppress(FileNotFoundError):
             os.remove(name)
+
+
+def meet_with_variables(name):
+    meet(name)
+    return os.getenv("PHASE"), os.environ["PYTHONPATH"]
+
+
+def with_change_during_spawn():
+    """Another thread could change a variable just before a late worker's exec."""
+
+    def change_and_spawn(*args):
+        with patch.dict(os.environ, PHASE="after"):
+            return spawn(*args)
+
+    forget_meeting()
+    os.environ["PHASE"], spawn = "before", multiprocessing.util.spawnv_passfds
+    with patch.dict(os.environ, PYTHONPATH="/before"):
+        pool = SPAWN.Pool()
+    with pool, patch("multiprocessing.util.spawnv_passfds", change_and_spawn):
+        first, second = pool.map(meet_with_variables, ["one", "other"], 1)
+    assert first == second and first[0] == "before", (first, second)
+    return True
+
+
+def with_refused_ctypes():
+    def refuse(event, _):
+        if event.startswith("ctypes.") and is_refusing:
+            raise RuntimeError(event)
+
+    is_refusing = True
+    sys.addaudithook(refuse)
+    has_met = with_two_tasks()
+    is_refusing = False
+    return has_met
+
+
+def with_two_tasks():
+    """A third worker would not exist natively, and would inherit a later state."""
+    forget_meeting()
     with ProcessPoolExecutor(None, SPAWN) as executor:
         list(executor.map(meet, ["one", "other"]))
         return len(executor._processes) == 2

@@ -269,7 +269,7 @@ def own_results():
 def reused_results():
     """The program's queue is still open after terminate() has waited for a callback."""
     queue = FORK.SimpleQueue()
-    terminate_during_callback(pool_with_results(lambda ctx: queue, 1))
+    assert terminate_during_callback(pool_with_results(lambda ctx: queue, 1)).ready()
     while not queue.empty():
         queue.get()
     with pool_with_results(lambda ctx: queue, 1) as second:
