@@ -44,6 +44,8 @@ int main(int argc, char **argv) {
     while (t_more()) {
         cpu_timer(ITIMER_VIRTUAL, SIGVTALRM);
         cpu_timer(ITIMER_PROF, SIGPROF);
+        /* It can leave home only while it has no such timer. The next timer brings it back. */
+        t_spin(0.06);
     }
     limit();
     t_ok(__FILE__);
