@@ -36,14 +36,26 @@ def parse_variables(entries: list[bytes]) -> dict[str, str]:
     return {os.fsdecode(name): os.fsdecode(it) for name, it in variables.items()}
 
 
-def spawned_variables() -> dict[str, str]:
-    """Unlike os.environ, these include what was set through the C library."""
-    variables = dict(os.environ)
+def c_environment() -> list[bytes] | None:
+    """Unlike os.environ, these entries include what was set through the C library."""
     with suppress(Exception):  # An audit hook may refuse ctypes with any error.
         ctypes = hook.standard("ctypes")
         array = ctypes.POINTER(ctypes.c_char_p).in_dll(ctypes.CDLL(None), "environ")
         # No other thread of Python runs while the list is made.
-        variables = parse_variables(list(iter(iter(array).__next__, None)))
+        return list(iter(iter(array).__next__, None))
+    if sys.implementation.name != "cpython" or sys.version_info < (3, 9):
+        return None
+    # A further instance of this module reads the environment again, but is slow to make and to free.
+    importer = hook.bootstrap.BuiltinImporter
+    posix = importer.create_module(importer.find_spec("posix"))
+    importer.exec_module(posix)
+    return [b"=".join(it) for it in posix.environ.items()]
+
+
+def spawned_variables() -> dict[str, str]:
+    """Those that a worker would find if it were spawned now."""
+    entries = c_environment()
+    variables = dict(os.environ) if entries is None else parse_variables(entries)
     if sizes := sys.modules.get("_mos_sizes"):
         variables.update(sizes.hook_variables(variables.get("PYTHONPATH", "")))
     return variables
@@ -52,7 +64,10 @@ def spawned_variables() -> dict[str, str]:
 def initial_variables() -> dict[str, str]:
     """Those with which this process was spawned, before any startup code has changed them."""
     with suppress(OSError), open("/proc/self/environ", "rb") as file:
-        return parse_variables(file.read().split(b"\0"))
+        variables = parse_variables(file.read().split(b"\0"))
+        # The hook was found through this one. setproctitle clears them all.
+        if "PYTHONPATH" in variables:
+            return variables
     return dict(os.environ)
 
 

@@ -153,12 +153,17 @@ def put_variable(
             original(REQUESTED + name, value)
 
 
+def without_limit(value: bytes, requested: bytes) -> bytes:
+    """The requested value is out of date unless the C library's value is its limit."""
+    return requested if limit_text(requested, limit_to_home) == value else value
+
+
 def remove_limits(variables: "dict[bytes, bytes]") -> None:
     """Turns the C library's variables into those that the program has set."""
     for name in VARIABLES:
-        requested = variables.pop(REQUESTED + name, None)
-        if requested and variables.get(name) == limit_text(requested, limit_to_home):
-            variables[name] = requested
+        requested = variables.pop(REQUESTED + name, b"")
+        if name in variables:
+            variables[name] = without_limit(variables[name], requested)
 
 
 def patch_os(module: "ModuleType") -> None:
@@ -170,8 +175,7 @@ def patch_os(module: "ModuleType") -> None:
     for name in VARIABLES:
         value, requested = os.environb.get(name), os.environb.pop(REQUESTED + name, b"")
         if value:
-            is_limited = limit_text(requested, limit_to_home) == value
-            os.environb[name] = requested if is_limited else value
+            os.environb[name] = without_limit(value, requested)
 
 
 def patch_setters(module: "ModuleType") -> None:

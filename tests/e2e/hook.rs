@@ -149,8 +149,13 @@ fn a_late_worker_gets_no_variable_that_was_changed_while_it_was_spawned() {
 }
 
 #[test]
-fn a_spawning_pool_grows_although_an_audit_hook_refuses_ctypes() {
+fn a_late_worker_gets_its_variables_although_an_audit_hook_refuses_ctypes() {
     run("nested with_refused_ctypes");
+}
+
+#[test]
+fn a_late_worker_gets_its_variables_although_startup_code_sets_a_process_title() {
+    run("nested with_process_title");
 }
 
 #[test]

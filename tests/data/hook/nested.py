@@ -12,7 +12,8 @@ from pathlib import Path
 from unittest.mock import patch
 
 FORK, SPAWN = map(multiprocessing.get_context, ["fork", "spawn"])
-# Before Python 3.9, an executor with an initializer starts all workers at once.
+# The oldest Python that has what a case needs. The default is 3.9, before which an executor with an
+# initializer starts all workers at once. max_tasks_per_child came with 3.11.
 OLDEST = {
     "with_pool": (3, 8),
     "with_executor": (3, 8),
@@ -20,6 +21,20 @@ OLDEST = {
     "with_stale_idle_count": (3, 11),
 }
 MESSAGE = "the process that starts workers has ended"
+# Like setproctitle, it moves the variables and clears the memory that /proc/self/environ shows.
+CLEAR_INITIAL_VARIABLES = """
+import ctypes, os
+array = ctypes.POINTER(ctypes.c_void_p).in_dll(ctypes.CDLL(None), "environ")
+addresses = list(iter(iter(array).__next__, None))
+stack = next(it for it in open("/proc/self/maps") if "[stack]" in it)
+start, end = (int(it, 16) for it in stack.split()[0].split("-"))
+os.environ.update(os.environ)
+for address in addresses:
+    if start <= address < end:
+        ctypes.memset(address, 0, len(ctypes.string_at(address)))
+assert b"PYTHONPATH=" not in open("/proc/self/environ", "rb").read()
+open(f"{os.path.dirname(__file__)}/cleared-{os.getpid()}", "w").close()
+"""
 
 
 def copies():
@@ -207,9 +222,17 @@ def with_refused_ctypes():
 
     is_refusing = True
     sys.addaudithook(refuse)
-    has_met = with_two_tasks()
+    has_passed = with_two_tasks() and with_later_changes()
     is_refusing = False
-    return has_met
+    return has_passed
+
+
+def with_process_title():
+    """Startup code overwrites the variables that a worker was spawned with."""
+    site = Path(tempfile.mkdtemp(dir=os.getcwd()))
+    (site / "sitecustomize.py").write_text(CLEAR_INITIAL_VARIABLES)
+    with patch.dict(os.environ, PYTHONPATH=f"{os.environ['PYTHONPATH']}:{site}"):
+        return with_later_changes() and len(list(site.glob("cleared-*"))) >= 2
 
 
 def with_two_tasks():
