@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import _thread
 import os
 import pickle
 import stat
 import sys
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from io import BytesIO
 from weakref import ref
 
@@ -16,27 +17,22 @@ from _mos_warden import hook
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Callable, Collection, Iterator
     from typing import Any
 
 # Larger arguments are kept in a file.
 MAX_KEPT = 1 << 20
 # What these classes of multiprocessing refer to ends with the last reference, even if a pickle names it.
 SHARED = {"BaseProxy", "BufferWrapper", "SemLock"}
+# The position of the environment among the arguments of _posixsubprocess.fork_exec.
+ENVIRONMENT_ARGUMENT = 5
 # In a worker, the fds that it has been given.
 received: list[Any] = []
+# spawning.entries is the environment of the worker that this thread is about to spawn.
+spawning = _thread._local()
 
 
-def parse_variables(entries: list[bytes]) -> dict[str, str]:
-    """Returns what a new interpreter with this environment finds in os.environ."""
-    pairs = (it.split(b"=", 1) for it in reversed(entries) if it.find(b"=") > 0)
-    variables = {name: value for name, value in pairs}
-    if threads := sys.modules.get("_mos_threads"):
-        threads.remove_limits(variables)
-    return {os.fsdecode(name): os.fsdecode(it) for name, it in variables.items()}
-
-
-def c_environment() -> list[bytes] | None:
+def c_environment() -> list[bytes]:
     """Unlike os.environ, these entries include what was set through the C library."""
     with suppress(Exception):  # An audit hook may refuse ctypes with any error.
         ctypes = hook.standard("ctypes")
@@ -44,7 +40,7 @@ def c_environment() -> list[bytes] | None:
         # No other thread of Python runs while the list is made.
         return list(iter(iter(array).__next__, None))
     if sys.implementation.name != "cpython" or sys.version_info < (3, 9):
-        return None
+        return [b"=".join(it) for it in os.environb.items()]
     # A further instance of this module reads the environment again, but is slow to make and to free.
     importer = hook.bootstrap.BuiltinImporter
     posix = importer.create_module(importer.find_spec("posix"))
@@ -52,23 +48,50 @@ def c_environment() -> list[bytes] | None:
     return [b"=".join(it) for it in posix.environ.items()]
 
 
-def spawned_variables() -> dict[str, str]:
-    """Those that a worker would find if it were spawned now."""
+def spawn_entries() -> list[bytes]:
+    """The environment with which a worker would be spawned now."""
     entries = c_environment()
-    variables = dict(os.environ) if entries is None else parse_variables(entries)
     if sizes := sys.modules.get("_mos_sizes"):
-        variables.update(sizes.hook_variables(variables.get("PYTHONPATH", "")))
-    return variables
+        paths = (
+            it.partition(b"=")[2] for it in entries if it.startswith(b"PYTHONPATH=")
+        )
+        for name, value in sizes.hook_variables(os.fsdecode(next(paths, b""))).items():
+            prefix = os.fsencode(name + "=")
+            entries = [it for it in entries if not it.startswith(prefix)]
+            entries.append(prefix + os.fsencode(value))
+    return entries
 
 
-def initial_variables() -> dict[str, str]:
-    """Those with which this process was spawned, before any startup code has changed them."""
-    with suppress(OSError), open("/proc/self/environ", "rb") as file:
-        variables = parse_variables(file.read().split(b"\0"))
-        # The hook was found through this one. setproctitle clears them all.
-        if "PYTHONPATH" in variables:
-            return variables
-    return dict(os.environ)
+def patch_fork_exec() -> None:
+    """multiprocessing has no way to give a spawned process an environment."""
+    module = hook.standard("_posixsubprocess")
+    original = module.fork_exec
+
+    def fork_exec_with_entries(*args: Any) -> Any:
+        entries = getattr(spawning, "entries", None)
+        # Pickling the worker's arguments may run other commands.
+        if entries and os.fsdecode(args[0][-1]) == "--multiprocessing-fork":
+            args = (
+                *args[:ENVIRONMENT_ARGUMENT],
+                entries,
+                *args[ENVIRONMENT_ARGUMENT + 1 :],
+            )
+        return original(*args)
+
+    if getattr(original, "__name__", "") != fork_exec_with_entries.__name__:
+        module.fork_exec = fork_exec_with_entries
+
+
+@contextmanager
+def spawn_with(environment: Environment | None) -> Iterator[None]:
+    """Startup code and the dynamic linker read variables before the worker could restore them."""
+    spawning.entries = environment.entries if environment else None
+    if spawning.entries:
+        patch_fork_exec()
+    try:
+        yield
+    finally:
+        spawning.entries = None
 
 
 class Environment:
@@ -78,12 +101,9 @@ class Environment:
         self.path, self.argv, self.directory = sys.path[:], sys.argv[:], "."
         with suppress(OSError):
             self.directory = os.getcwd()
-        self.method = method
-        self.variables: dict[str, str] | None = None
-        if method == "spawn":
-            self.variables = spawned_variables()
-        elif method != "forkserver":  # A fork server has its own.
-            self.variables = dict(os.environ)
+        # A spawned worker is executed with the entries. A fork server has its own variables.
+        self.entries = spawn_entries() if method == "spawn" else None
+        self.variables = None if method in ("spawn", "forkserver") else dict(os.environ)
 
     def restore(self, own: Collection[str] = ()) -> None:
         """Call in a later worker. Its pool has set the `own` variables for it."""
@@ -94,13 +114,11 @@ class Environment:
             os.chdir(hook.standard("tempfile").mkdtemp())
             os.rmdir(os.getcwd())
         if self.variables is not None:
-            is_spawned = self.method == "spawn"
-            current = initial_variables() if is_spawned else dict(os.environ)
             kept = {it: os.environ[it] for it in own if it in os.environ}
-            for name in current.keys() - self.variables.keys():
-                os.environ.pop(name, None)
+            for name in os.environ.keys() - self.variables.keys():
+                del os.environ[name]
             changed = {
-                k: it for k, it in self.variables.items() if current.get(k) != it
+                k: it for k, it in self.variables.items() if os.environ.get(k) != it
             }
             os.environ.update(changed, **kept)
 

@@ -19,7 +19,7 @@ import _mos_warden as warden
 from _mos_adapter import Adapter, has_green_threads, sibling
 from _mos_broker import Broker, Worker
 from _mos_process import hook, starting
-from _mos_snapshot import Arguments, Environment, Source, StartState
+from _mos_snapshot import Arguments, Environment, Source, StartState, spawn_with
 from _mos_tasks import Policy, replaces_workers
 from _mos_template import Template, TemplateEndedError
 
@@ -126,7 +126,8 @@ class Supervisor:
             if template:
                 template.start(process, start, is_late)
             else:
-                start(process)
+                with spawn_with(starting.data.get("mos_environment")):
+                    start(process)
         finally:
             if worker:
                 vars(process).pop("_mos_channel").close()

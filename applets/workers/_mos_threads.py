@@ -153,19 +153,6 @@ def put_variable(
             original(REQUESTED + name, value)
 
 
-def without_limit(value: bytes, requested: bytes) -> bytes:
-    """The requested value is out of date unless the C library's value is its limit."""
-    return requested if limit_text(requested, limit_to_home) == value else value
-
-
-def remove_limits(variables: "dict[bytes, bytes]") -> None:
-    """Turns the C library's variables into those that the program has set."""
-    for name in VARIABLES:
-        requested = variables.pop(REQUESTED + name, b"")
-        if name in variables:
-            variables[name] = without_limit(variables[name], requested)
-
-
 def patch_os(module: "ModuleType") -> None:
     """Only the C library gets the limited values. The program may use os.environ as a count."""
     counts.replace(module, "putenv", put_variable)
@@ -175,7 +162,8 @@ def patch_os(module: "ModuleType") -> None:
     for name in VARIABLES:
         value, requested = os.environb.get(name), os.environb.pop(REQUESTED + name, b"")
         if value:
-            os.environb[name] = without_limit(value, requested)
+            is_limited = limit_text(requested, limit_to_home) == value
+            os.environb[name] = requested if is_limited else value
 
 
 def patch_setters(module: "ModuleType") -> None:

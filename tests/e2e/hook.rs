@@ -159,6 +159,11 @@ fn a_late_worker_gets_its_variables_although_startup_code_sets_a_process_title()
 }
 
 #[test]
+fn the_startup_code_of_a_late_worker_sees_the_saved_variables() {
+    run("nested with_startup_code");
+}
+
+#[test]
 fn an_executor_that_has_yet_to_grow_replaces_its_recycled_worker() {
     run("nested with_stale_idle_count");
 }

@@ -235,6 +235,26 @@ def with_process_title():
         return with_later_changes() and len(list(site.glob("cleared-*"))) >= 2
 
 
+def meet_after_startup(name):
+    meet(name)
+    return os.getenv("DERIVED"), hash("text")
+
+
+def with_startup_code():
+    """It reads variables before the hook could restore them, as the interpreter does."""
+    site = Path(tempfile.mkdtemp(dir=os.getcwd()))
+    code = 'import os; os.environ["DERIVED"] = os.environ["PHASE"]'
+    (site / "sitecustomize.py").write_text(code)
+    forget_meeting()
+    path = f"{os.environ['PYTHONPATH']}:{site}"
+    before = {"PYTHONPATH": path, "PHASE": "before", "PYTHONHASHSEED": "1"}
+    with patch.dict(os.environ, before), SPAWN.Pool() as pool:
+        os.environ.update(PHASE="after", PYTHONHASHSEED="2")
+        first, second = pool.map(meet_after_startup, ["one", "other"], 1)
+    assert first == second and first[0] == "before", (first, second)
+    return True
+
+
 def with_two_tasks():
     """A third worker would not exist natively, and would inherit a later state."""
     forget_meeting()
