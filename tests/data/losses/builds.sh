@@ -100,3 +100,12 @@ printf 'rule run\n command = bash -e recipe.sh\nbuild target: run input\n' >buil
 rm -f target; start ninja; until_ok test -s target; lose; wait $p
 says "(ninja) is killed with its descendants: process [0-9]* (bash) must be killed"
 [ ! -e target ] || fail "$case: the target is kept: $(cat said)"
+
+# make is killed for its cut output before it has reported its own loss. The order of the reports varies,
+# and the stopped shell makes none.
+printf 'target:\n\ttool >$@\n' >Makefile
+for round in $(seq 12); do
+    rm -f target; start -L -2 sh -c 'make -k 2>&1 | cat'; until_ok test -e waiting
+    kill -STOP $p; lose; ends 137
+    [ ! -e target ] || fail "$case, round $round: the target is kept: $(cat said)"
+done

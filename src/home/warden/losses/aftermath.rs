@@ -28,6 +28,10 @@ const TRAP_PERIOD: Duration = Duration::from_millis(10);
 /// How long killed recipes get to complete their last write.
 const DEATH_TIMEOUT: Duration = Duration::from_secs(1);
 
+fn has_point(pid: Pid) -> bool {
+    Protection::of(pid.0).is_some_and(|it| it.has_point())
+}
+
 pub(crate) struct Aftermath {
     /// The pipes and sockets that the job was started with.
     inherited: Vec<String>,
@@ -138,10 +142,7 @@ impl Aftermath {
     /// invalidated. That cannot wait for the tool's own report.
     pub(crate) fn abandon_builds(&mut self, tree: &Tree, pid: Pid) -> Vec<String> {
         let node = |pid| tree.get(pid).and_then(Process::node);
-        let is_lost = |it: &Pid| {
-            *it == pid
-                || node(*it) == node(pid) && !Protection::of(it.0).is_some_and(|it| it.has_point())
-        };
+        let is_lost = |it: &Pid| *it == pid || node(*it) == node(pid) && !has_point(*it);
         let mut tools = Command::led_by(&[pid]).members();
         tools.retain(|it| is_build_tool(*it));
         let (lost, mut others): (Vec<_>, Vec<_>) = tools.into_iter().partition(is_lost);
@@ -167,6 +168,18 @@ impl Aftermath {
             }
         }
         notices
+    }
+
+    /// Invalidates the files of those builds in `command` that cannot be relied on to clean up when it is
+    /// killed, because their tools `may_be_lost`. Returns the notices for the user.
+    pub(crate) fn abandon_builds_in(
+        &mut self,
+        command: &Command,
+        may_be_lost: impl Fn(Pid) -> bool,
+    ) -> Vec<String> {
+        let mut tools = command.members();
+        tools.retain(|it| is_build_tool(*it) && may_be_lost(*it) && !has_point(*it));
+        Vec::from_iter(tools.into_iter().flat_map(|it| self.abandon_build(it)))
     }
 
     fn abandon_build(&mut self, pid: Pid) -> Vec<String> {

@@ -53,6 +53,8 @@ pub(super) struct Losses {
     probes: HashMap<Ipv4Addr, (Instant, bool)>,
     /// Entries expire, because pids are reused.
     lost: HashMap<Pid, Instant>,
+    /// When each node last lost a process without reporting a cause.
+    failed_nodes: HashMap<Ipv4Addr, Instant>,
     pub(super) notices: Notices,
     /// A deferred write of some process has failed.
     pub(super) has_any_failed_write: bool,
@@ -97,8 +99,18 @@ impl Losses {
         self.lost.insert(process.pid(), Instant::now());
         match self.reports.remove(&process.pid()) {
             Some(report) if report.nmigs == process.settings().nmigs => Some(report.cause),
-            _ => self.node_failure(process.node()?).map(Into::into),
+            _ => {
+                let node = process.node()?;
+                self.failed_nodes.insert(node, Instant::now());
+                self.node_failure(node).map(Into::into)
+            }
         }
+    }
+
+    /// Whether the loss of `process` has not been recorded, although its node seems to have failed.
+    pub(super) fn may_be_next(&self, process: &Process) -> bool {
+        let failed_at = process.node().and_then(|it| self.failed_nodes.get(&it));
+        failed_at.is_some_and(|it| it.elapsed() < RECENT) && !self.contains(process.pid())
     }
 
     fn node_failure(&mut self, node: Ipv4Addr) -> Option<&'static str> {
