@@ -27,7 +27,10 @@ def differences(program, native, other):
 
 def lost_names(outcome):
     text = "\n".join(outcome.outputs["stderr"])
-    return re.findall(r"mosrun: process \d+ \((.*?)\) was lost", text)
+    pattern = (
+        r"mosrun: (?:process \d+|\d+(?: more)? processes) \((.*?)\) (?:was|were) lost"
+    )
+    return [name for it in re.findall(pattern, text) for name in it.split(", ")]
 
 
 def forbidden_notices(program, outcome):
