@@ -70,7 +70,7 @@ def patch_fork_exec() -> None:
     def fork_exec_with_entries(*args: Any) -> Any:
         entries = getattr(spawning, "entries", None)
         # Pickling the worker's arguments may run other commands.
-        if entries and os.fsdecode(args[0][-1]) == "--multiprocessing-fork":
+        if entries and "--multiprocessing-fork" in map(os.fsdecode, args[0]):
             args = (
                 *args[:ENVIRONMENT_ARGUMENT],
                 entries,
