@@ -101,11 +101,18 @@ rm -f target; start ninja; until_ok test -s target; lose; wait $p
 says "(ninja) is killed with its descendants: process [0-9]* (bash) must be killed"
 [ ! -e target ] || fail "$case: the target is kept: $(cat said)"
 
-# make is killed for its cut output before it has reported its own loss. The order of the reports varies,
-# and the stopped shell makes none.
+# make is killed for its cut output before it has reported its own loss. The order of the reports varies.
+# The stopped shell makes none, and its end cannot be hidden.
 printf 'target:\n\ttool >$@\n' >Makefile
 for round in $(seq 12); do
     rm -f target; start -L -2 sh -c 'make -k 2>&1 | cat'; until_ok test -e waiting
     kill -STOP $p; lose; ends 137
     [ ! -e target ] || fail "$case, round $round: the target is kept: $(cat said)"
 done
+
+# Only the host of the reader is lost. make on the same node cleans up, so a log keeps its name.
+printf 'target:\n\texec 3>>history; echo new >&3; echo 1 >$@; sleep 100\n' >Makefile
+rm -f target; start sh -c '(until [ -e go ]; do sleep 0.1; done; exec mosrun -L -2 make) | tool >/dev/null'
+until_ok test -e waiting; host=$(pgrep -f '^mos-host' -P $(pgrep -d, -P $PPID))
+touch go; until_ok test -s target; kill -9 $host; ends 137
+[ ! -e target ] && [ "$(cat history)" = new ] || fail "$case: $(ls; cat said)"

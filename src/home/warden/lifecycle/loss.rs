@@ -270,7 +270,7 @@ impl Warden {
             command,
             &format!("is killed with its descendants: {why}{files}"),
         );
-        // A killed tool may never report its own loss.
+        // The caller may see the end of the command before its tools have reported their own loss.
         let may_be_lost = |pid| self.tree.is(pid, |it| self.losses.may_be_next(it));
         if let Some(&leader) = command.members().first() {
             for notice in self.aftermath.abandon_builds_in(command, may_be_lost) {
