@@ -1,5 +1,6 @@
 """Ctrl-C at any step of a submission leaves a Pool that can be terminated."""
 
+import gc
 import itertools
 import multiprocessing
 import signal
@@ -8,6 +9,7 @@ import sys
 
 def interrupt_submission(step):
     """Raises SIGINT after that many calls of C functions. Returns whether there were so many."""
+    gc.collect()
     calls = itertools.count(1)
 
     def on_event(frame, event, argument):
@@ -25,6 +27,8 @@ def interrupt_submission(step):
     return False
 
 
+# A collection of earlier pools runs callbacks of weak references, which ignore KeyboardInterrupt.
+gc.disable()
 signal.signal(signal.SIGINT, signal.default_int_handler)
 steps = list(itertools.takewhile(interrupt_submission, itertools.count(1)))
 assert len(steps) > 3, steps
