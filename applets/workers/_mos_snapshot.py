@@ -26,6 +26,8 @@ MAX_KEPT = 1 << 20
 SHARED = {"BaseProxy", "BufferWrapper", "SemLock"}
 # The position of the environment among the arguments of _posixsubprocess.fork_exec.
 ENVIRONMENT_ARGUMENT = 5
+# This variable tells a late worker that it has been executed with its saved environment.
+HAS_SAVED_ENTRIES = b"MOS_SAVED_ENVIRONMENT"
 # In a worker, the fds that it has been given.
 received: list[Any] = []
 # spawning.entries is the environment of the worker that this thread is about to spawn.
@@ -67,16 +69,21 @@ def patch_fork_exec() -> None:
     module = hook.standard("_posixsubprocess")
     original = module.fork_exec
 
-    def fork_exec_with_entries(*args: Any) -> Any:
+    def fork_exec_with_entries(*args: Any, **kwargs: Any) -> Any:
         entries = getattr(spawning, "entries", None)
+        inherits = args[ENVIRONMENT_ARGUMENT : ENVIRONMENT_ARGUMENT + 1] == (None,)
         # Pickling the worker's arguments may run other commands.
-        if entries and "--multiprocessing-fork" in map(os.fsdecode, args[0]):
+        if (
+            entries
+            and inherits
+            and "--multiprocessing-fork" in map(os.fsdecode, args[0] or ())
+        ):
             args = (
                 *args[:ENVIRONMENT_ARGUMENT],
-                entries,
+                [*entries, HAS_SAVED_ENTRIES + b"=1"],
                 *args[ENVIRONMENT_ARGUMENT + 1 :],
             )
-        return original(*args)
+        return original(*args, **kwargs)
 
     if getattr(original, "__name__", "") != fork_exec_with_entries.__name__:
         module.fork_exec = fork_exec_with_entries
@@ -84,7 +91,10 @@ def patch_fork_exec() -> None:
 
 @contextmanager
 def spawn_with(environment: Environment | None) -> Iterator[None]:
-    """Startup code and the dynamic linker read variables before the worker could restore them."""
+    """Within the block, this thread executes workers with the entries of the environment.
+
+    Startup code and the dynamic linker read variables before the worker could restore them.
+    """
     spawning.entries = environment.entries if environment else None
     if spawning.entries:
         patch_fork_exec()
@@ -92,6 +102,22 @@ def spawn_with(environment: Environment | None) -> Iterator[None]:
         yield
     finally:
         spawning.entries = None
+
+
+def variables_of(entries: list[bytes]) -> dict[bytes, bytes]:
+    parts = (it.partition(b"=") for it in reversed(entries))
+    return {name: value for name, equals, value in parts if name and equals}
+
+
+def undo_changes(earlier: list[bytes], later: list[bytes]) -> None:
+    """Resets the variables that still have their `later` value, and keeps what else has been set."""
+    wanted, inherited = variables_of(earlier), variables_of(later)
+    for name in wanted.keys() | inherited.keys():
+        if os.environb.get(name) == inherited.get(name) != wanted.get(name):
+            if name in wanted:
+                os.environb[name] = wanted[name]
+            else:
+                del os.environb[name]
 
 
 class Environment:
@@ -104,6 +130,11 @@ class Environment:
         # A spawned worker is executed with the entries. A fork server has its own variables.
         self.entries = spawn_entries() if method == "spawn" else None
         self.variables = None if method in ("spawn", "forkserver") else dict(os.environ)
+        # The program's entries when the worker is spawned.
+        self.later_entries: list[bytes] = []
+
+    def __getstate__(self) -> dict[str, Any]:
+        return dict(vars(self), later_entries=spawn_entries() if self.entries else [])
 
     def restore(self, own: Collection[str] = ()) -> None:
         """Call in a later worker. Its pool has set the `own` variables for it."""
@@ -113,6 +144,9 @@ class Environment:
         except FileNotFoundError:  # The earlier worker would be in a removed directory.
             os.chdir(hook.standard("tempfile").mkdtemp())
             os.rmdir(os.getcwd())
+        # The program may have its own way to execute workers.
+        if self.entries and not os.environb.pop(HAS_SAVED_ENTRIES, None):
+            undo_changes(self.entries, self.later_entries)
         if self.variables is not None:
             kept = {it: os.environ[it] for it in own if it in os.environ}
             for name in os.environ.keys() - self.variables.keys():

@@ -160,7 +160,12 @@ fn a_late_worker_gets_its_variables_although_startup_code_sets_a_process_title()
 
 #[test]
 fn the_startup_code_of_a_late_worker_sees_the_saved_variables() {
-    run("nested with_startup_code");
+    run("nested with_startup_code with_frozen_program");
+}
+
+#[test]
+fn a_late_worker_gets_its_variables_although_the_program_executes_it() {
+    run("nested with_own_launchers");
 }
 
 #[test]

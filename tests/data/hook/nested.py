@@ -1,6 +1,8 @@
 """nested.py CASE... checks nested pools that have yet to grow. It needs one home CPU."""
 
+import _posixsubprocess
 import multiprocessing
+import multiprocessing.resource_tracker
 import os
 import signal
 import sys
@@ -9,6 +11,7 @@ import time
 from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from subprocess import Popen
 from unittest.mock import patch
 
 FORK, SPAWN = map(multiprocessing.get_context, ["fork", "spawn"])
@@ -227,11 +230,18 @@ def with_refused_ctypes():
     return has_passed
 
 
+@contextmanager
+def startup_code(code):
+    """Yields the directory of the sitecustomize.py that new interpreters run."""
+    site = Path(tempfile.mkdtemp(dir=os.getcwd()))
+    (site / "sitecustomize.py").write_text(code)
+    with patch.dict(os.environ, PYTHONPATH=f"{os.environ['PYTHONPATH']}:{site}"):
+        yield site
+
+
 def with_process_title():
     """Startup code overwrites the variables that a worker was spawned with."""
-    site = Path(tempfile.mkdtemp(dir=os.getcwd()))
-    (site / "sitecustomize.py").write_text(CLEAR_INITIAL_VARIABLES)
-    with patch.dict(os.environ, PYTHONPATH=f"{os.environ['PYTHONPATH']}:{site}"):
+    with startup_code(CLEAR_INITIAL_VARIABLES) as site:
         return with_later_changes() and len(list(site.glob("cleared-*"))) >= 2
 
 
@@ -242,17 +252,73 @@ def meet_after_startup(name):
 
 def with_startup_code():
     """It reads variables before the hook could restore them, as the interpreter does."""
-    site = Path(tempfile.mkdtemp(dir=os.getcwd()))
     code = 'import os; os.environ["DERIVED"] = os.environ["PHASE"]'
-    (site / "sitecustomize.py").write_text(code)
     forget_meeting()
-    path = f"{os.environ['PYTHONPATH']}:{site}"
-    before = {"PYTHONPATH": path, "PHASE": "before", "PYTHONHASHSEED": "1"}
-    with patch.dict(os.environ, before), SPAWN.Pool() as pool:
+    before = {"PHASE": "before", "PYTHONHASHSEED": "1"}
+    with startup_code(code), patch.dict(os.environ, before), SPAWN.Pool() as pool:
         os.environ.update(PHASE="after", PYTHONHASHSEED="2")
         first, second = pool.map(meet_after_startup, ["one", "other"], 1)
     assert first == second and first[0] == "before", (first, second)
     return True
+
+
+def with_frozen_program():
+    """The command line of its workers has another form."""
+    multiprocessing.resource_tracker.ensure_running()
+    program = Path(tempfile.mkdtemp(dir=os.getcwd()), "frozen")
+    code = "from multiprocessing.spawn import freeze_support; freeze_support()"
+    program.write_text(f'#!/bin/sh\nexec {sys.executable} -c "{code}" "$@"\n')
+    program.chmod(0o700)
+    SPAWN.set_executable(str(program))
+    try:
+        with patch.object(sys, "frozen", True, create=True):
+            return with_startup_code()
+    finally:
+        SPAWN.set_executable(sys.executable)
+
+
+def meet_with_environment(name):
+    meet(name)
+    return dict(os.environ)
+
+
+def check_launcher(launch, added):
+    """`launch` replaces the library's function that executes a worker, and sets ADDED to `added`."""
+    multiprocessing.resource_tracker.ensure_running()
+    forget_meeting()
+    launcher = patch("multiprocessing.util.spawnv_passfds", launch)
+    before = patch.dict(os.environ, PHASE="before", REMOVED="1")
+    with launcher, before, SPAWN.Pool() as pool:
+        os.environ.update(PHASE="after", LATER="1")
+        del os.environ["REMOVED"]
+        first, second = pool.map(meet_with_environment, ["one", "other"], 1)
+    assert first == second, first.items() ^ second.items()
+    seen = [first.get(it) for it in ("PHASE", "REMOVED", "LATER", "ADDED")]
+    assert seen == ["before", "1", None, added], seen
+    return True
+
+
+def with_own_launchers():
+    def fork_and_execute(path, args, fds):
+        pid = os.fork()
+        if not pid:
+            for fd in fds:
+                os.set_inheritable(fd, True)
+            os.execv(path, args)
+        return pid
+
+    def add_variable(path, args, fds):
+        variables = dict(os.environ, ADDED="1")
+        with patch("subprocess._fork_exec", _posixsubprocess.fork_exec, create=True):
+            children.append(Popen(args, executable=path, pass_fds=fds, env=variables))
+        return children[-1].pid
+
+    children = []
+    return (
+        check_launcher(multiprocessing.util.spawnv_passfds, None)
+        and check_launcher(fork_and_execute, None)
+        and check_launcher(add_variable, "1")
+    )
 
 
 def with_two_tasks():
