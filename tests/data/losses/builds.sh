@@ -108,6 +108,7 @@ for round in $(seq 12); do
     rm -f target; start -L -2 sh -c 'make -k 2>&1 | cat'; until_ok test -e waiting
     kill -STOP $p; lose; ends 137
     [ ! -e target ] || fail "$case, round $round: the target is kept: $(cat said)"
+    [ $(grep -c "delete any other target" said) = 1 ] || fail "$case, round $round: $(cat said)"
 done
 
 # Only the host of the reader is lost. make on the same node cleans up, so a log keeps its name.

@@ -271,7 +271,7 @@ impl Warden {
             &format!("is killed with its descendants: {why}{files}"),
         );
         // The caller may see the end of the command before its tools have reported their own loss.
-        let may_be_lost = |pid| self.tree.is(pid, |it| self.losses.may_be_next(it));
+        let may_be_lost = |pid| self.tree.is(pid, |it| self.losses.seems_lost_with_node(it));
         if let Some(&leader) = command.members().first() {
             for notice in self.aftermath.abandon_builds_in(command, may_be_lost) {
                 tell_user(&self.tree, leader, &notice);

@@ -1,6 +1,7 @@
 //! Follows the commands that have lost a process, until they end.
 
 use std::cmp::Reverse;
+use std::collections::HashSet;
 use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
@@ -15,7 +16,7 @@ use super::stall::{Stall, State, Usage, Verdict};
 use super::unfinished::Unfinished;
 use super::waits::Waits;
 use super::watch::{Failure, Harm, Watch};
-use crate::home::mover::recovery::Protection;
+use crate::home::mover::recovery::{Protection, has_point};
 use crate::home::warden::tree::{Process, Tree, children_of, lineage, next_scan};
 use crate::sys::ids::Pid;
 use crate::sys::ptrace::exit_trap::{self, Guard, OnFailure};
@@ -27,10 +28,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 const TRAP_PERIOD: Duration = Duration::from_millis(10);
 /// How long killed recipes get to complete their last write.
 const DEATH_TIMEOUT: Duration = Duration::from_secs(1);
-
-fn has_point(pid: Pid) -> bool {
-    Protection::of(pid.0).is_some_and(|it| it.has_point())
-}
+const OTHER_TARGETS: &str = "delete any other target that the lost build had begun to write";
 
 pub(crate) struct Aftermath {
     /// The pipes and sockets that the job was started with.
@@ -38,6 +36,8 @@ pub(crate) struct Aftermath {
     watches: Vec<Watch>,
     makes: Vec<ObservedMake>,
     unfinished: Unfinished,
+    /// The build tools whose loss the user has been told of before their own report.
+    abandoned: HashSet<Pid>,
     paused: Paused,
     cleanup: Cleanup,
     stalls: Vec<(Command, Stall)>,
@@ -54,6 +54,7 @@ impl Aftermath {
             watches: Vec::new(),
             makes: Vec::new(),
             unfinished: Unfinished::new(),
+            abandoned: HashSet::new(),
             paused: Paused::default(),
             cleanup: Cleanup::default(),
             stalls: Vec::new(),
@@ -142,7 +143,7 @@ impl Aftermath {
     /// invalidated. That cannot wait for the tool's own report.
     pub(crate) fn abandon_builds(&mut self, tree: &Tree, pid: Pid) -> Vec<String> {
         let node = |pid| tree.get(pid).and_then(Process::node);
-        let is_lost = |it: &Pid| *it == pid || node(*it) == node(pid) && !has_point(*it);
+        let is_lost = |it: &Pid| *it == pid || node(*it) == node(pid) && !has_point(it.0);
         let mut tools = Command::led_by(&[pid]).members();
         tools.retain(|it| is_build_tool(*it));
         let (lost, mut others): (Vec<_>, Vec<_>) = tools.into_iter().partition(is_lost);
@@ -153,9 +154,8 @@ impl Aftermath {
         });
         self.cleanup.hide_lost(pid, &others);
         let mut notices = Vec::from_iter(lost.iter().flat_map(|it| self.abandon_build(*it)));
-        if lost.contains(&pid) {
-            notices
-                .push("delete any other target that the lost build had begun to write".to_owned());
+        if lost.contains(&pid) && !self.abandoned.remove(&pid) {
+            notices.push(OTHER_TARGETS.to_owned());
         }
         for tool in others {
             if !self.cleanup.is_terminated(tool)
@@ -178,8 +178,13 @@ impl Aftermath {
         may_be_lost: impl Fn(Pid) -> bool,
     ) -> Vec<String> {
         let mut tools = command.members();
-        tools.retain(|it| is_build_tool(*it) && may_be_lost(*it) && !has_point(*it));
-        Vec::from_iter(tools.into_iter().flat_map(|it| self.abandon_build(it)))
+        tools.retain(|it| is_build_tool(*it) && may_be_lost(*it) && !has_point(it.0));
+        let mut notices = Vec::from_iter(tools.iter().flat_map(|it| self.abandon_build(*it)));
+        if !tools.iter().all(|it| self.abandoned.contains(it)) {
+            notices.push(OTHER_TARGETS.to_owned());
+        }
+        self.abandoned.extend(tools);
+        notices
     }
 
     fn abandon_build(&mut self, pid: Pid) -> Vec<String> {

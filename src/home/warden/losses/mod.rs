@@ -109,7 +109,7 @@ impl Losses {
 
     /// Whether the loss of `process` has not been recorded, although the connection to its host has
     /// ended, and its node has just lost another process.
-    pub(super) fn may_be_next(&self, process: &Process) -> bool {
+    pub(super) fn seems_lost_with_node(&self, process: &Process) -> bool {
         let failed_at = process.node().and_then(|it| self.failed_nodes.get(&it));
         failed_at.is_some_and(|it| it.elapsed() < RECENT)
             && process.lacks_host()
