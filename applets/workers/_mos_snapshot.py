@@ -104,20 +104,10 @@ def spawn_with(environment: Environment | None) -> Iterator[None]:
         spawning.entries = None
 
 
-def variables_of(entries: list[bytes]) -> dict[bytes, bytes]:
-    parts = (it.partition(b"=") for it in reversed(entries))
-    return {name: value for name, equals, value in parts if name and equals}
-
-
-def undo_changes(earlier: list[bytes], later: list[bytes]) -> None:
-    """Resets the variables that still have their `later` value, and keeps what else has been set."""
-    wanted, inherited = variables_of(earlier), variables_of(later)
-    for name in wanted.keys() | inherited.keys():
-        if os.environb.get(name) == inherited.get(name) != wanted.get(name):
-            if name in wanted:
-                os.environb[name] = wanted[name]
-            else:
-                del os.environb[name]
+def current_variables() -> dict[str, str]:
+    while True:
+        with suppress(KeyError):  # Another thread has just removed a variable.
+            return dict(os.environ)
 
 
 class Environment:
@@ -129,12 +119,30 @@ class Environment:
             self.directory = os.getcwd()
         # A spawned worker is executed with the entries. A fork server has its own variables.
         self.entries = spawn_entries() if method == "spawn" else None
-        self.variables = None if method in ("spawn", "forkserver") else dict(os.environ)
-        # The program's entries when the worker is spawned.
-        self.later_entries: list[bytes] = []
+        self.variables = None if method == "forkserver" else current_variables()
+        # In a spawned worker, the saved and the later value of each variable that has changed.
+        self.changes: dict[str, dict[str, str | None]] = {}
 
     def __getstate__(self) -> dict[str, Any]:
-        return dict(vars(self), later_entries=spawn_entries() if self.entries else [])
+        """The library would block on a full pipe if a spawned worker died before it had read this."""
+        if self.entries is None or self.variables is None:
+            return vars(self)
+        saved, later = self.variables, current_variables()
+        changes = {
+            name: {"saved": saved.get(name), "later": later.get(name)}
+            for name, _ in saved.items() ^ later.items()
+        }
+        return dict(vars(self), entries=None, variables=None, changes=changes)
+
+    def undo_changes(self) -> None:
+        """Keeps any other value, which the worker's launcher or startup code has set."""
+        for name, values in self.changes.items():
+            if os.environ.get(name) != values["later"]:
+                continue
+            if values["saved"] is None:
+                del os.environ[name]
+            else:
+                os.environ[name] = values["saved"]
 
     def restore(self, own: Collection[str] = ()) -> None:
         """Call in a later worker. Its pool has set the `own` variables for it."""
@@ -145,8 +153,8 @@ class Environment:
             os.chdir(hook.standard("tempfile").mkdtemp())
             os.rmdir(os.getcwd())
         # The program may have its own way to execute workers.
-        if self.entries and not os.environb.pop(HAS_SAVED_ENTRIES, None):
-            undo_changes(self.entries, self.later_entries)
+        if not os.environb.pop(HAS_SAVED_ENTRIES, None):
+            self.undo_changes()
         if self.variables is not None:
             kept = {it: os.environ[it] for it in own if it in os.environ}
             for name in os.environ.keys() - self.variables.keys():

@@ -169,6 +169,11 @@ fn a_late_worker_gets_its_variables_although_the_program_executes_it() {
 }
 
 #[test]
+fn a_pool_with_a_large_environment_ends_although_a_late_worker_dies_at_once() {
+    run("nested with_failed_start");
+}
+
+#[test]
 fn an_executor_that_has_yet_to_grow_replaces_its_recycled_worker() {
     run("nested with_stale_idle_count");
 }

@@ -287,25 +287,21 @@ def check_launcher(launch, added):
     multiprocessing.resource_tracker.ensure_running()
     forget_meeting()
     launcher = patch("multiprocessing.util.spawnv_passfds", launch)
-    before = patch.dict(os.environ, PHASE="before", REMOVED="1")
+    before = patch.dict(os.environ, PHASE="before", OMP_NUM_THREADS="8")
     with launcher, before, SPAWN.Pool() as pool:
         os.environ.update(PHASE="after", LATER="1")
-        del os.environ["REMOVED"]
+        del os.environ["OMP_NUM_THREADS"]
         first, second = pool.map(meet_with_environment, ["one", "other"], 1)
     assert first == second, first.items() ^ second.items()
-    seen = [first.get(it) for it in ("PHASE", "REMOVED", "LATER", "ADDED")]
-    assert seen == ["before", "1", None, added], seen
+    seen = [first.get(it) for it in ("PHASE", "OMP_NUM_THREADS", "LATER", "ADDED")]
+    assert seen == ["before", "8", None, added], seen
     return True
 
 
 def with_own_launchers():
-    def fork_and_execute(path, args, fds):
-        pid = os.fork()
-        if not pid:
-            for fd in fds:
-                os.set_inheritable(fd, True)
-            os.execv(path, args)
-        return pid
+    def use_posix_spawn(path, args, fds):
+        inherited = [(os.POSIX_SPAWN_DUP2, it, it) for it in fds]
+        return os.posix_spawn(path, args, os.environ, file_actions=inherited)
 
     def add_variable(path, args, fds):
         variables = dict(os.environ, ADDED="1")
@@ -316,9 +312,29 @@ def with_own_launchers():
     children = []
     return (
         check_launcher(multiprocessing.util.spawnv_passfds, None)
-        and check_launcher(fork_and_execute, None)
+        and check_launcher(use_posix_spawn, None)
         and check_launcher(add_variable, "1")
     )
+
+
+def with_failed_start():
+    """The variables exceed a pipe's capacity, and a late worker dies before it reads its arguments."""
+    # Only the first worker gets past this code.
+    code = """if "--multiprocessing-fork" in open("/proc/self/cmdline").read():
+    import os
+    try:
+        os.mkdir(os.path.dirname(__file__) + "/first")
+    except FileExistsError:
+        open(os.path.dirname(__file__) + "/failed", "w").close()
+        os._exit(1)
+"""
+    forget_meeting()
+    large = patch.dict(os.environ, LARGE="x" * 100_000)
+    with startup_code(code) as site, large, SPAWN.Pool() as pool:
+        pool.map_async(meet, ["one", "other"], 1)
+        while not (site / "failed").exists():
+            time.sleep(0.02)
+    return True
 
 
 def with_two_tasks():
