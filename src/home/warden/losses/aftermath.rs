@@ -1,7 +1,6 @@
 //! Follows the commands that have lost a process, until they end.
 
 use std::cmp::Reverse;
-use std::collections::HashSet;
 use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
@@ -37,7 +36,7 @@ pub(crate) struct Aftermath {
     makes: Vec<ObservedMake>,
     unfinished: Unfinished,
     /// The build tools whose loss the user has been told of before their own report.
-    abandoned: HashSet<Pid>,
+    abandoned: Vec<Command>,
     paused: Paused,
     cleanup: Cleanup,
     stalls: Vec<(Command, Stall)>,
@@ -54,7 +53,7 @@ impl Aftermath {
             watches: Vec::new(),
             makes: Vec::new(),
             unfinished: Unfinished::new(),
-            abandoned: HashSet::new(),
+            abandoned: Vec::new(),
             paused: Paused::default(),
             cleanup: Cleanup::default(),
             stalls: Vec::new(),
@@ -154,7 +153,7 @@ impl Aftermath {
         });
         self.cleanup.hide_lost(pid, &others);
         let mut notices = Vec::from_iter(lost.iter().flat_map(|it| self.abandon_build(*it)));
-        if lost.contains(&pid) && !self.abandoned.remove(&pid) {
+        if lost.contains(&pid) && self.mark_abandoned(pid) {
             notices.push(OTHER_TARGETS.to_owned());
         }
         for tool in others {
@@ -180,11 +179,22 @@ impl Aftermath {
         let mut tools = command.members();
         tools.retain(|it| is_build_tool(*it) && may_be_lost(*it) && !has_point(it.0));
         let mut notices = Vec::from_iter(tools.iter().flat_map(|it| self.abandon_build(*it)));
-        if !tools.iter().all(|it| self.abandoned.contains(it)) {
+        tools.retain(|it| self.mark_abandoned(*it));
+        if !tools.is_empty() {
             notices.push(OTHER_TARGETS.to_owned());
         }
-        self.abandoned.extend(tools);
         notices
+    }
+
+    /// Returns whether the user has yet to be told that `tool` is lost. A later tool may reuse its pid.
+    fn mark_abandoned(&mut self, tool: Pid) -> bool {
+        let tool = Command::led_by(&[tool]);
+        let is_new = !self.abandoned.contains(&tool);
+        self.abandoned.retain(|it| !it.members().is_empty());
+        if is_new {
+            self.abandoned.push(tool);
+        }
+        is_new
     }
 
     fn abandon_build(&mut self, pid: Pid) -> Vec<String> {
@@ -367,5 +377,20 @@ impl Aftermath {
         });
         self.check_at = next_scan(now, scaled(PERIOD));
         verdicts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_build_tool_is_abandoned_once_although_its_pid_is_reused() {
+        let pid = Pid(std::process::id().cast_signed());
+        let mut aftermath = Aftermath::new(Vec::new());
+        aftermath.abandoned.push(Command::of_earlier_process(pid));
+        assert!(aftermath.mark_abandoned(pid));
+        assert!(!aftermath.mark_abandoned(pid));
+        assert!(aftermath.abandoned == [Command::led_by(&[pid])]);
     }
 }

@@ -113,6 +113,14 @@ impl Command {
         }
     }
 
+    /// A command whose leader has exited, and whose `pid` has been reused.
+    #[cfg(test)]
+    pub(super) fn of_earlier_process(pid: Pid) -> Command {
+        Command {
+            leaders: vec![(pid, 0)],
+        }
+    }
+
     pub(super) fn leaders(&self) -> impl Iterator<Item = Pid> {
         self.leaders.iter().map(|it| it.0)
     }
