@@ -18,7 +18,14 @@ from _mos_warden import hook
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
-    from typing import Any
+    from typing import Any, TypedDict
+
+    class Change(TypedDict):
+        """The values of a variable, or None where it is unset."""
+
+        saved: str | None
+        later: str | None
+
 
 # Larger arguments are kept in a file.
 MAX_KEPT = 1 << 20
@@ -120,15 +127,18 @@ class Environment:
         # A spawned worker is executed with the entries. A fork server has its own variables.
         self.entries = spawn_entries() if method == "spawn" else None
         self.variables = None if method == "forkserver" else current_variables()
-        # In a spawned worker, the saved and the later value of each variable that has changed.
-        self.changes: dict[str, dict[str, str | None]] = {}
+        # In a spawned worker, the variables that have changed since they were saved.
+        self.changes: dict[str, Change] = {}
 
     def __getstate__(self) -> dict[str, Any]:
-        """The library would block on a full pipe if a spawned worker died before it had read this."""
+        """For a spawned worker, replaces the variables with their changes.
+
+        The library would block on a full pipe if the worker died before it had read a large state.
+        """
         if self.entries is None or self.variables is None:
             return vars(self)
         saved, later = self.variables, current_variables()
-        changes = {
+        changes: dict[str, Change] = {
             name: {"saved": saved.get(name), "later": later.get(name)}
             for name, _ in saved.items() ^ later.items()
         }
