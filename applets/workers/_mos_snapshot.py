@@ -18,14 +18,7 @@ from _mos_warden import hook
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
-    from typing import Any, TypedDict
-
-    class Change(TypedDict):
-        """The values of a variable, or None where it is unset."""
-
-        saved: str | None
-        later: str | None
-
+    from typing import Any
 
 # Larger arguments are kept in a file.
 MAX_KEPT = 1 << 20
@@ -112,9 +105,9 @@ def spawn_with(environment: Environment | None) -> Iterator[None]:
 
 
 def current_variables() -> dict[str, str]:
-    while True:
-        with suppress(KeyError):  # Another thread has just removed a variable.
-            return dict(os.environ)
+    # Another thread may remove a variable meanwhile.
+    values = {name: os.environ.get(name) for name in list(os.environ)}
+    return {name: value for name, value in values.items() if value is not None}
 
 
 class Environment:
@@ -127,32 +120,30 @@ class Environment:
         # A spawned worker is executed with the entries. A fork server has its own variables.
         self.entries = spawn_entries() if method == "spawn" else None
         self.variables = None if method == "forkserver" else current_variables()
-        # In a spawned worker, the variables that have changed since they were saved.
-        self.changes: dict[str, Change] = {}
+        # In a spawned worker, the saved values of the variables that have changed since. None means unset.
+        self.changed: dict[str, str | None] = {}
 
     def __getstate__(self) -> dict[str, Any]:
-        """For a spawned worker, replaces the variables with their changes.
+        """A spawned worker is sent only the variables that have changed.
 
         The library would block on a full pipe if the worker died before it had read a large state.
         """
         if self.entries is None or self.variables is None:
             return vars(self)
         saved, later = self.variables, current_variables()
-        changes: dict[str, Change] = {
-            name: {"saved": saved.get(name), "later": later.get(name)}
-            for name, _ in saved.items() ^ later.items()
-        }
-        return dict(vars(self), entries=None, variables=None, changes=changes)
+        names = {it for it in {*saved, *later} if saved.get(it) != later.get(it)}
+        entries = set(self.entries).symmetric_difference(spawn_entries())
+        names.update(os.fsdecode(it.partition(b"=")[0]) for it in entries)
+        changed = {name: saved.get(name) for name in names if name}
+        return dict(vars(self), entries=None, variables=None, changed=changed)
 
     def undo_changes(self) -> None:
-        """Keeps any other value, which the worker's launcher or startup code has set."""
-        for name, values in self.changes.items():
-            if os.environ.get(name) != values["later"]:
-                continue
-            if values["saved"] is None:
-                del os.environ[name]
+        """Keeps the other variables, which the worker's launcher or startup code may have set."""
+        for name, value in self.changed.items():
+            if value is None:
+                os.environ.pop(name, None)
             else:
-                os.environ[name] = values["saved"]
+                os.environ[name] = value
 
     def restore(self, own: Collection[str] = ()) -> None:
         """Call in a later worker. Its pool has set the `own` variables for it."""

@@ -166,6 +166,12 @@ fn the_startup_code_of_a_late_worker_sees_the_saved_variables() {
 #[test]
 fn a_late_worker_gets_its_variables_although_the_program_executes_it() {
     run("nested with_own_launchers");
+    run("nested with_changes_beside_os_environ");
+}
+
+#[test]
+fn a_late_worker_starts_although_the_program_has_replaced_os_environ() {
+    run("nested with_replaced_os_environ");
 }
 
 #[test]

@@ -317,8 +317,44 @@ def with_own_launchers():
     )
 
 
-def with_failed_start():
-    """The variables exceed a pipe's capacity, and a late worker dies before it reads its arguments."""
+def with_changes_beside_os_environ():
+    """The program's launcher passes on what the C library has, and startup code sets a default."""
+
+    def fork_and_execute(path, args, fds):
+        pid = os.fork()
+        if not pid:
+            for fd in fds:
+                os.set_inheritable(fd, True)
+            os.execv(path, args)
+        return pid
+
+    multiprocessing.resource_tracker.ensure_running()
+    forget_meeting()
+    launcher = patch("multiprocessing.util.spawnv_passfds", fork_and_execute)
+    startup = startup_code('import os; os.environ.setdefault("REMOVED", "default")')
+    before = patch.dict(os.environ, PHASE="before", REMOVED="1")
+    with launcher, startup, before, SPAWN.Pool() as pool:
+        os.putenv("PHASE", "after")
+        os.putenv("LATER", "1")
+        del os.environ["REMOVED"]
+        results = pool.map(meet_with_environment, ["one", "other"], 1)
+    os.unsetenv("LATER")
+    seen = [[it.get(name) for name in ("PHASE", "LATER", "REMOVED")] for it in results]
+    assert seen == [["before", None, "1"]] * 2, seen
+    return True
+
+
+def with_replaced_os_environ():
+    """A dictionary may hold values that cannot be hashed."""
+    forget_meeting()
+    with patch("os.environ", dict(os.environ, PHASE="before")), SPAWN.Pool() as pool:
+        os.environ["LATER"] = ["a"]
+        first, second = pool.map(meet_with_environment, ["one", "other"], 1)
+    return first == second
+
+
+def check_failed_start(before, after):
+    """A late worker dies before it reads its arguments. The variable LARGE has the given sizes."""
     # Only the first worker gets past this code.
     code = """if "--multiprocessing-fork" in open("/proc/self/cmdline").read():
     import os
@@ -329,12 +365,18 @@ def with_failed_start():
         os._exit(1)
 """
     forget_meeting()
-    large = patch.dict(os.environ, LARGE="x" * 100_000)
+    large = patch.dict(os.environ, LARGE="x" * before)
     with startup_code(code) as site, large, SPAWN.Pool() as pool:
+        os.environ["LARGE"] = "x" * after
         pool.map_async(meet, ["one", "other"], 1)
         while not (site / "failed").exists():
             time.sleep(0.02)
     return True
+
+
+def with_failed_start():
+    """The variables exceed a pipe's capacity."""
+    return check_failed_start(100_000, 100_000) and check_failed_start(0, 100_000)
 
 
 def with_two_tasks():
