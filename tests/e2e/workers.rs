@@ -227,6 +227,14 @@ while time.process_time() < 0.25: pass' >$MOSIX_ROOT/usercustomize.py
 }
 
 #[test]
+fn pythons_resource_tracker_starts_on_a_small_home_although_no_pool_exists_yet() {
+    run_balanced(
+        "500,4000,4000",
+        "prints 'node 0' mosrun --workers $(python) $data/late_tracker.py",
+    );
+}
+
+#[test]
 fn workers_allocate_only_where_their_memory_fits() {
     run_balanced(
         "100,4000,4000",

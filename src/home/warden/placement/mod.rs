@@ -12,6 +12,7 @@ mod names;
 mod pins;
 mod point_budget;
 mod pool;
+mod python;
 mod queue;
 pub mod recovery;
 mod sample;

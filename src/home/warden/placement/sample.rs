@@ -40,7 +40,7 @@ pub struct Sample {
     pub has_children: bool,
     /// Its workers announce themselves.
     pub has_pool: bool,
-    /// Its parent has such a pool, so no prediction applies to it.
+    /// Its parent has such a pool, or it is its parent's resource tracker, so no prediction applies to it.
     pub is_in_pool: bool,
     pub is_helper: bool,
     /// It was restarted from a checkpoint, so its usage is only a part of its program's.

@@ -22,6 +22,7 @@ use crate::home::program::{BUILD_TOOLS, has_name};
 use crate::home::warden::exec::ToolExec;
 use crate::home::warden::placement::WORKER_MS;
 use crate::home::warden::placement::names::name;
+use crate::home::warden::placement::python;
 use crate::home::warden::placement::sample::Sample;
 use crate::home::warden::placement::trials::Trials;
 use crate::sys::ids::Pid;
@@ -98,6 +99,10 @@ impl Sampler {
         let (pid, now) = (Pid(call.pid), Instant::now());
         let is_wrapped = Tool::named(Path::new(OsStr::from_bytes(&program))).is_some()
             && ToolExec::of(call).is_some();
+        // A resource tracker starts before its parent has a pool, and must not be placed as a new program.
+        let is_tracker = python::is_interpreter(&program)
+            && self.expects_workers()
+            && python::starts_tracker(call);
         let mut state = self.state();
         // A program that was never sampled may have failed to execute.
         let mut previous = state.running.remove(&pid);
@@ -110,7 +115,7 @@ impl Sampler {
         }
         let expected = state.history.expected_in_all(&program);
         let mut sample = Sample::on_exec(program, previous.as_ref(), expected);
-        sample.is_in_pool = state.is_spawned_by_pool(pid, &sample.program);
+        sample.is_in_pool = is_tracker || state.is_spawned_by_pool(pid, &sample.program);
         if sample.is_in_pool {
             sample.await_announcement();
         }

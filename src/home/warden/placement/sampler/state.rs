@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use crate::home::habits::{Habits, Prospect, WORTHWHILE};
+use crate::home::warden::placement::python;
 use crate::home::warden::placement::sample::Sample;
 use crate::home::warden::placement::trials::Trials;
 use crate::sys::ids::Pid;
@@ -44,11 +45,8 @@ impl State {
 
     /// Whether `pid` is a Python interpreter whose parent has a pool.
     pub fn is_spawned_by_pool(&self, pid: Pid, program: &[u8]) -> bool {
-        let name = program.rsplit(|byte| *byte == b'/').next();
         let parent = || self.running.get(&Pid(procfs::stat(pid.0).ok()?.ppid));
-        self.has_pools
-            && name.is_some_and(|it| it.starts_with(b"python"))
-            && parent().is_some_and(|it| it.has_pool)
+        self.has_pools && python::is_interpreter(program) && parent().is_some_and(|it| it.has_pool)
     }
 
     pub fn consider_trial(&mut self, new: &Sample, now: Instant) {
