@@ -28,6 +28,8 @@ SHARED = {"BaseProxy", "BufferWrapper", "SemLock"}
 ENVIRONMENT_ARGUMENT = 5
 # This variable tells a late worker that it has been executed with its saved environment.
 HAS_SAVED_ENTRIES = b"MOS_SAVED_ENVIRONMENT"
+# The names of added variables may take this many bytes of the pipe to a late worker.
+MAX_ADDED_NAMES = 4096
 # In a worker, the fds that it has been given.
 received: list[Any] = []
 # spawning.entries is the environment of the worker that this thread is about to spawn.
@@ -122,6 +124,8 @@ class Environment:
         self.variables = None if method == "forkserver" else current_variables()
         # In a spawned worker, the saved values of the variables that have changed since. None means unset.
         self.changed: dict[str, str | None] = {}
+        # In a spawned worker, the names of all saved variables, if too many were added to be listed in `changed`.
+        self.saved_names: set[str] | None = None
 
     def __getstate__(self) -> dict[str, Any]:
         """A spawned worker is sent only the variables that have changed.
@@ -134,11 +138,20 @@ class Environment:
         names = {it for it in {*saved, *later} if saved.get(it) != later.get(it)}
         entries = set(self.entries).symmetric_difference(spawn_entries())
         names.update(os.fsdecode(it.partition(b"=")[0]) for it in entries)
-        changed = {name: saved.get(name) for name in names if name}
-        return dict(vars(self), entries=None, variables=None, changed=changed)
+        state = dict(vars(self), entries=None, variables=None)
+        if len(pickle.dumps(names - saved.keys())) > MAX_ADDED_NAMES:
+            names.intersection_update(saved)
+            state["saved_names"] = set(saved)
+        state["changed"] = {name: saved.get(name) for name in names if name}
+        return state
 
     def undo_changes(self) -> None:
-        """Keeps the other variables, which the worker's launcher or startup code may have set."""
+        """Keeps the other variables, which the worker's launcher or startup code may have set.
+
+        With `saved_names`, those cannot be told from the variables that the parent has added.
+        """
+        if self.saved_names is not None:
+            self.changed.update(dict.fromkeys(os.environ.keys() - self.saved_names))
         for name, value in self.changed.items():
             if value is None:
                 os.environ.pop(name, None)

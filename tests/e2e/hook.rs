@@ -177,6 +177,7 @@ fn a_late_worker_starts_although_the_program_has_replaced_os_environ() {
 #[test]
 fn a_pool_with_a_large_environment_ends_although_a_late_worker_dies_at_once() {
     run("nested with_failed_start");
+    run("nested with_failed_start_after_many_additions");
 }
 
 #[test]

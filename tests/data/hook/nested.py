@@ -282,14 +282,18 @@ def meet_with_environment(name):
     return dict(os.environ)
 
 
-def check_launcher(launch, added):
+def numbered_variables(count):
+    return {f"NUMBERED_VARIABLE_{it:04}": "1" for it in range(count)}
+
+
+def check_launcher(launch, added, later_count=0):
     """`launch` replaces the library's function that executes a worker, and sets ADDED to `added`."""
     multiprocessing.resource_tracker.ensure_running()
     forget_meeting()
     launcher = patch("multiprocessing.util.spawnv_passfds", launch)
     before = patch.dict(os.environ, PHASE="before", OMP_NUM_THREADS="8")
     with launcher, before, SPAWN.Pool() as pool:
-        os.environ.update(PHASE="after", LATER="1")
+        os.environ.update(numbered_variables(later_count), PHASE="after", LATER="1")
         del os.environ["OMP_NUM_THREADS"]
         first, second = pool.map(meet_with_environment, ["one", "other"], 1)
     assert first == second, first.items() ^ second.items()
@@ -314,6 +318,8 @@ def with_own_launchers():
         check_launcher(multiprocessing.util.spawnv_passfds, None)
         and check_launcher(use_posix_spawn, None)
         and check_launcher(add_variable, "1")
+        and check_launcher(multiprocessing.util.spawnv_passfds, None, later_count=500)
+        and check_launcher(use_posix_spawn, None, later_count=500)
     )
 
 
@@ -353,7 +359,7 @@ def with_replaced_os_environ():
     return first == second
 
 
-def check_failed_start(before, after):
+def check_failed_start(before, after, later_count=0):
     """A late worker dies before it reads its arguments. The variable LARGE has the given sizes."""
     # Only the first worker gets past this code.
     code = """if "--multiprocessing-fork" in open("/proc/self/cmdline").read():
@@ -367,7 +373,7 @@ def check_failed_start(before, after):
     forget_meeting()
     large = patch.dict(os.environ, LARGE="x" * before)
     with startup_code(code) as site, large, SPAWN.Pool() as pool:
-        os.environ["LARGE"] = "x" * after
+        os.environ.update(numbered_variables(later_count), LARGE="x" * after)
         pool.map_async(meet, ["one", "other"], 1)
         while not (site / "failed").exists():
             time.sleep(0.02)
@@ -377,6 +383,11 @@ def check_failed_start(before, after):
 def with_failed_start():
     """The variables exceed a pipe's capacity."""
     return check_failed_start(100_000, 100_000) and check_failed_start(0, 100_000)
+
+
+def with_failed_start_after_many_additions():
+    """The names of the added variables exceed a pipe's capacity."""
+    return check_failed_start(0, 0, later_count=4000)
 
 
 def with_two_tasks():
