@@ -35,7 +35,7 @@ pub(crate) struct Aftermath {
     watches: Vec<Watch>,
     makes: Vec<ObservedMake>,
     unfinished: Unfinished,
-    /// The build tools whose loss the user has been told of before their own report.
+    /// The build tools whose loss the user has been told of, so that the advice is given once for each.
     abandoned: Vec<Command>,
     paused: Paused,
     cleanup: Cleanup,
