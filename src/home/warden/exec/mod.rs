@@ -11,6 +11,7 @@
 //! If a step fails or the warden is killed, the program runs at home. A process has at most one
 //! pending exec, which children do not inherit. Idle hosts belong to the job, not to a process.
 
+mod arguments;
 mod idle;
 mod inject;
 mod loader;
@@ -21,6 +22,7 @@ use std::io::{self, Write};
 use std::net::{Shutdown, TcpStream};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 
+pub(crate) use self::arguments::arguments;
 pub use self::idle::IdleHosts;
 pub use self::inject::NewProgram;
 use self::loader::{Detour, Loaders};

@@ -7,11 +7,12 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::ffi::OsStrExt;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::Execs;
+use super::arguments::arguments;
 use super::inject::vdso_padding;
 use crate::home::interruptible;
 use crate::home::program::{TOOL_WRAPPER, Tool, WORKERS};
@@ -148,18 +149,13 @@ fn word(pid: i32, address: u64) -> io::Result<u64> {
 
 /// The arguments of an execve(2), without the program's name, unless they are many or long.
 fn short_arguments(call: &Notification) -> Option<Vec<OsString>> {
-    const MAX_COUNT: u64 = 6;
+    const MAX_COUNT: usize = 5;
     const MAX_LENGTH: usize = 64;
-    let mut arguments = Vec::new();
-    for index in 1..=MAX_COUNT {
-        let address = word(call.pid, call.args[1].checked_add(index * WORD)?).ok()?;
-        if address == 0 {
-            return Some(arguments);
-        }
-        let text = mem::read_string(call.pid, address, MAX_LENGTH).ok()?;
-        arguments.push(OsStr::from_bytes(&text).into());
-    }
-    None
+    let first = arguments(call, MAX_LENGTH).take(MAX_COUNT + 1);
+    let first: Vec<_> = first
+        .map(|it| it.ok().map(OsString::from_vec))
+        .collect::<Option<_>>()?;
+    (first.len() <= MAX_COUNT).then_some(first)
 }
 
 /// Whether the environment that an execve(2) passes has this variable.

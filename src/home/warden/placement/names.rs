@@ -6,6 +6,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use crate::home::warden::exec::arguments;
 use crate::home::warden::placement::scripts::is_shell;
 use crate::sys::ids::Pid;
 use crate::sys::mem;
@@ -58,8 +59,7 @@ fn absolute_path(pid: Pid, name: Vec<u8>) -> Option<Vec<u8>> {
 
 /// The first argument, unless that is an option.
 fn script(call: &Notification) -> Option<Vec<u8>> {
-    let pointers = mem::read_vec(call.pid, call.args[1], 16).ok()?;
-    let first = mem::read_string(call.pid, mem::word64(&pointers, 8), PATH_MAX).ok()?;
+    let first = arguments(call, PATH_MAX).next()?.ok()?;
     let is_name = first.first().is_some_and(|byte| !b"-+".contains(byte));
     is_name.then_some(first)
 }
