@@ -39,8 +39,8 @@ as_user() {
 }
 
 # Compares generated programs with their native runs, as an ordinary user.
+# The caller builds the debug binary.
 run_generated() {
-    cargo build
     target=$(cargo metadata --format-version 1 --no-deps |
         python3 -c 'import json, sys; print(json.load(sys.stdin)["target_directory"])')
     set -- /usr/bin/python3 -B tests/generated/run.py --mos "$target/debug/mos" "$@"
