@@ -6,7 +6,7 @@ use crate::sys::mem;
 use crate::sys::seccomp::Notification;
 
 /// The arguments that follow the program's name. Each is read only when it is taken.
-/// One that is unreadable, or does not end within `max_length` bytes, is an error.
+/// One that is unreadable, or does not end within `max_length` bytes, is an error, at which the caller must stop.
 pub(crate) fn arguments(
     call: &Notification,
     max_length: usize,

@@ -70,7 +70,7 @@ impl ToolExec {
     /// Makes a task in its exec stop execute the wrapper with the same arguments and environment.
     fn redirect(&self, task: &Stopped) -> io::Result<()> {
         let (pid, regs) = (task.pid(), task.regs()?);
-        let argc = word(pid, regs.rsp)?;
+        let argc = mem::read_word(pid, regs.rsp)?;
         let arguments = mem::read_vec(pid, regs.rsp + WORD, ((argc + 1) * WORD) as usize)?;
         let envp = regs.rsp + (argc + 2) * WORD;
         let mut top = regs.rsp;
@@ -143,10 +143,6 @@ fn is_ordinary_binary(path: &Path) -> bool {
         && magic == *b"\x7fELF\x02"
 }
 
-fn word(pid: i32, address: u64) -> io::Result<u64> {
-    mem::read_vec(pid, address, WORD as usize).map(|bytes| mem::word64(&bytes, 0))
-}
-
 /// The arguments of an execve(2), without the program's name, unless they are many or long.
 fn short_arguments(call: &Notification) -> Option<Vec<OsString>> {
     const MAX_COUNT: usize = 5;
@@ -163,6 +159,7 @@ fn has_variable(call: &Notification, name: &str) -> bool {
     let prefix = format!("{name}=").into_bytes();
     (call.args[2]..u64::MAX)
         .step_by(WORD as usize)
-        .map_while(|address| word(call.pid, address).ok().filter(|entry| *entry != 0))
+        .map_while(|address| mem::read_word(call.pid, address).ok())
+        .take_while(|entry| *entry != 0)
         .any(|entry| mem::read_vec(call.pid, entry, prefix.len()).is_ok_and(|it| it == prefix))
 }
