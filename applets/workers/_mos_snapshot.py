@@ -112,6 +112,26 @@ def current_variables() -> dict[str, str]:
     return {name: value for name, value in values.items() if value is not None}
 
 
+def overwritten_variables() -> dict[str, str]:
+    """The initial values of the variables that the program has since replaced or removed."""
+    entries = []
+    with suppress(OSError), open("/proc/self/environ", "rb") as file:
+        entries = file.read().split(b"\0")[:-1]
+    # A process title may have taken their place.
+    if not all(b"=" in it[1:] for it in entries):
+        return {}
+    pairs = (os.fsdecode(it).partition("=") for it in reversed(entries))
+    initial = {name: value for name, _, value in pairs if name}
+    # The hook changes its own variables, and those whose number of threads it has limited.
+    return {
+        name: value
+        for name, value in initial.items()
+        if os.environ.get(name) != value
+        and not name.startswith("MOS_")
+        and f"MOS_REQUESTED_{name}" not in initial
+    }
+
+
 class Environment:
     """What a worker that is started now inherits, apart from memory and fds."""
 
@@ -146,13 +166,18 @@ class Environment:
         return state
 
     def undo_changes(self) -> None:
-        """Keeps the other variables, which the worker's launcher or startup code may have set.
+        """Keeps the variables that the worker's launcher has set, or that its startup code has added.
 
         With `saved_names`, those cannot be told from the variables that the parent has added.
         """
         if self.saved_names is not None:
             self.changed.update(dict.fromkeys(os.environ.keys() - self.saved_names))
-        for name, value in self.changed.items():
+        initial = overwritten_variables() if self.changed else {}
+        # Startup code may have derived these from a changed variable.
+        if names := sorted(initial.keys() - self.changed.keys()):
+            text = f"a worker has started late, so that its startup code's change of {names[0]} is undone"
+            hook.warn("startup", text)
+        for name, value in {**initial, **self.changed}.items():
             if value is None:
                 os.environ.pop(name, None)
             else:

@@ -170,6 +170,14 @@ fn a_late_worker_gets_its_variables_although_the_program_executes_it() {
 }
 
 #[test]
+fn a_variable_that_startup_code_may_have_derived_from_a_later_one_is_reset_with_a_warning() {
+    run(r#"
+        nested with_derived_variable
+        grep -q 'change of DERIVED is undone' said || fail "$(cat said)"
+    "#);
+}
+
+#[test]
 fn a_late_worker_starts_although_the_program_has_replaced_os_environ() {
     run("nested with_replaced_os_environ");
 }

@@ -302,11 +302,25 @@ def check_launcher(launch, added, later_count=0):
     return True
 
 
-def with_own_launchers():
-    def use_posix_spawn(path, args, fds):
-        inherited = [(os.POSIX_SPAWN_DUP2, it, it) for it in fds]
-        return os.posix_spawn(path, args, os.environ, file_actions=inherited)
+def use_posix_spawn(path, args, fds):
+    inherited = [(os.POSIX_SPAWN_DUP2, it, it) for it in fds]
+    return os.posix_spawn(path, args, os.environ, file_actions=inherited)
 
+
+def with_derived_variable():
+    """The program executes its workers, and their startup code copies a variable that has changed."""
+    multiprocessing.resource_tracker.ensure_running()
+    forget_meeting()
+    launcher = patch("multiprocessing.util.spawnv_passfds", use_posix_spawn)
+    startup = startup_code('import os; os.environ["DERIVED"] = os.environ["PHASE"]')
+    before = patch.dict(os.environ, PHASE="before", DERIVED="before")
+    with launcher, startup, before, SPAWN.Pool() as pool:
+        os.environ["PHASE"] = "after"
+        results = pool.map(meet_with_environment, ["one", "other"], 1)
+    return [it["DERIVED"] for it in results] == ["before"] * 2
+
+
+def with_own_launchers():
     def add_variable(path, args, fds):
         variables = dict(os.environ, ADDED="1")
         with patch("subprocess._fork_exec", _posixsubprocess.fork_exec, create=True):
@@ -327,26 +341,31 @@ def with_changes_beside_os_environ():
     """The program's launcher passes on what the C library has, and startup code sets a default."""
 
     def fork_and_execute(path, args, fds):
+        # Python 3.14 closes the resource tracker's fd in a forked child.
+        copies = {it: os.dup(it) for it in fds}
         pid = os.fork()
         if not pid:
-            for fd in fds:
-                os.set_inheritable(fd, True)
+            for fd, copy in copies.items():
+                os.dup2(copy, fd)
             os.execv(path, args)
+        for copy in copies.values():
+            os.close(copy)
         return pid
 
     multiprocessing.resource_tracker.ensure_running()
     forget_meeting()
     launcher = patch("multiprocessing.util.spawnv_passfds", fork_and_execute)
     startup = startup_code('import os; os.environ.setdefault("REMOVED", "default")')
-    before = patch.dict(os.environ, PHASE="before", REMOVED="1")
+    before = patch.dict(os.environ, PHASE="before", REMOVED="1", OMP_NUM_THREADS="8")
     with launcher, startup, before, SPAWN.Pool() as pool:
         os.putenv("PHASE", "after")
         os.putenv("LATER", "1")
         del os.environ["REMOVED"]
         results = pool.map(meet_with_environment, ["one", "other"], 1)
     os.unsetenv("LATER")
-    seen = [[it.get(name) for name in ("PHASE", "LATER", "REMOVED")] for it in results]
-    assert seen == [["before", None, "1"]] * 2, seen
+    names = "PHASE", "LATER", "REMOVED", "OMP_NUM_THREADS", "MOS_WARNED"
+    seen = [[it.get(name) for name in names] for it in results]
+    assert seen == [["before", None, "1", "8", None]] * 2, seen
     return True
 
 
