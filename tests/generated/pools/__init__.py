@@ -47,7 +47,9 @@ def constructor(c, library, size, initializer, has_limit):
     if library == "executor":
         arguments.append("mp_context=context")
     if library == "reusable":
-        arguments.append(f"timeout={0.5 if c.series == 'idle' else 3600}")
+        # As they do natively, workers outlive their parent until this timeout.
+        timeout = 120 if c.may_orphan_workers else 3600
+        arguments.append(f"timeout={0.5 if c.series == 'idle' else timeout}")
     if c.initargs != "none":
         arguments += [f"initializer={initializer or 'configure'}"]
         arguments += ["initargs=(SETTINGS,)"]

@@ -5,6 +5,7 @@ Any change here changes the programs of a seed; see docs/testing.md.
 
 from types import SimpleNamespace
 
+from program import LOSSES
 from space import Space
 
 DIMENSIONS = {
@@ -198,6 +199,12 @@ def add_sequence_traits(c):
         and c.other_library in ("pool", "executor")
         and c.held in ("pipe", "flock")
         and not c.releases_early
+    )
+    # Threads move their process to a server, where it can be lost while it has a pool of processes.
+    c.may_orphan_workers = (
+        c.is_threaded
+        and c.other_library not in ("threads", "threadpool")
+        and c.failure in LOSSES
     )
     c.uses_loky = c.is_loky or c.other == "reusable"
     c.may_replace = c.uses_loky or c.option == "retry-tasks"
