@@ -20,6 +20,7 @@ FORK, SPAWN = map(multiprocessing.get_context, ["fork", "spawn"])
 OLDEST = {
     "with_pool": (3, 8),
     "with_executor": (3, 8),
+    "with_derived_variable": (3, 8),
     "with_recycled_worker": (3, 11),
     "with_stale_idle_count": (3, 11),
 }
